@@ -57,7 +57,7 @@ Release: 1
 Summary: $summary
 License: Apache-2.0
 Requires: containerd nftables iproute
-Recommends: runc containernetworking-plugins crun iptables e2fsprogs btrfs-progs restic tar
+Recommends: runc containernetworking-plugins crun iptables e2fsprogs btrfs-progs restic tar wireguard-tools
 AutoReqProv: no
 %define _build_id_links none
 %define __os_install_post %{nil}
@@ -93,7 +93,7 @@ Architecture: $architecture
 Maintainer: The rkube project
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iproute2
-Recommends: crun, iptables, e2fsprogs, btrfs-progs, restic, ca-certificates, apparmor
+Recommends: crun, iptables, e2fsprogs, btrfs-progs, restic, wireguard-tools, ca-certificates, apparmor
 Suggests: bash-completion
 Section: admin
 Priority: optional

@@ -15,6 +15,7 @@ const SHARED_BY_ALL: &[&str] = &[
     "ingress-trusted-proxies",
     "pod-mtu",
     "pod-network",
+    "pod-network-clients",
     "registry-mirror",
     "upstream-timings",
 ];

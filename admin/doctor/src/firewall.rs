@@ -1,9 +1,9 @@
 //! Checks whether the host firewall drops traffic that rkube cannot allow automatically.
 
-use crate::finding::Finding;
+use crate::finding::{Finding, Severity};
 use crate::programs;
 use crate::setup::Setup;
-use rkube_net::firewall::{LIST_CHAINS, chain_name, listed_chains};
+use rkube_net::firewall::{LIST_CHAINS, blocked, chain_name, listed_chains};
 use serde_json::Value;
 
 const SUBJECT: &str = "firewall";
@@ -18,7 +18,24 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
         return Vec::new();
     };
     let has_iptables = programs::find(setup, "iptables").is_some();
-    judge(&serde_json::from_str(&chains).unwrap_or_default(), has_iptables)
+    let mut findings = judge(&serde_json::from_str(&chains).unwrap_or_default(), has_iptables);
+    if let Some(finding) = check_proxy_ports(&setup.proxy_ports).await {
+        findings.retain(|finding| finding.severity != Severity::Ok);
+        findings.push(finding);
+    }
+    findings
+}
+
+async fn check_proxy_ports(ports: &[u16]) -> Option<Finding> {
+    ports.first()?;
+    let (detail, remedy) = match blocked::find(ports).await {
+        Ok(blocked) => blocked::explain(&blocked)?,
+        Err(error) => (
+            format!("failed to read the rules: {error}"),
+            "check the ports of the proxy yourself".into(),
+        ),
+    };
+    Some(Finding::warning(SUBJECT, detail, remedy))
 }
 
 fn judge(chains: &Value, has_iptables: bool) -> Vec<Finding> {
@@ -66,7 +83,6 @@ fn judge(chains: &Value, has_iptables: bool) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::Severity;
     use serde_json::json;
 
     #[test]

@@ -14,6 +14,8 @@ pub struct Setup {
     pub data_dir: PathBuf,
     /// The TCP addresses to listen on, each with the flag that changes its port.
     pub ports: Vec<(SocketAddr, &'static str)>,
+    /// The ports of the Ingress proxy, if it listens on this machine's addresses.
+    pub proxy_ports: Vec<u16>,
     /// Whether a port may be in use by rkube, because this setup may be running already.
     pub may_be_running: bool,
     /// The `PATH` in which rkube will look for programs.
@@ -41,7 +43,15 @@ impl Setup {
         let path = if geteuid().is_root() { path } else { with_system_dirs(&path) };
         let data_dir = data_dir.to_owned();
         let oci_runtime = OciRuntime::Auto;
-        Setup { nodes, data_dir, ports, may_be_running: false, path, oci_runtime }
+        Setup {
+            nodes,
+            data_dir,
+            ports,
+            proxy_ports: Vec::new(),
+            may_be_running: false,
+            path,
+            oci_runtime,
+        }
     }
 
     pub(crate) fn runs_containers(&self) -> bool {

@@ -301,7 +301,16 @@ impl Service {
         }
         let path = programs::SERVICE_PATH.into();
         let oci_runtime = self.node.oci_runtime;
-        Setup { may_be_running, path, oci_runtime, ..Setup::new(nodes, &self.data.data_dir, ports) }
+        let ingress = &self.node.ingress;
+        let mut proxy_ports = vec![ingress.ingress_http_port, ingress.ingress_https_port];
+        proxy_ports.retain(|port| *port != 0 && self.has_node());
+        Setup {
+            may_be_running,
+            path,
+            oci_runtime,
+            proxy_ports,
+            ..Setup::new(nodes, &self.data.data_dir, ports)
+        }
     }
 
     fn kubeconfig(&self) -> PathBuf {

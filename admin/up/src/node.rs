@@ -130,6 +130,7 @@ impl Node {
             ("--node-name", self.name.clone()),
             ("--node-ip", self.ip.to_string()),
             ("--host-gateway-ip", self.names.gateway().to_string()),
+            ("--pod-network-clients", self.names.gateway().to_string()),
             ("--data-dir", dir.display().to_string()),
             ("--cgroup-root", self.names.cgroup(Some(&self.name))),
             ("--oci-runtime", settings.oci_runtime.to_string()),

@@ -79,6 +79,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/ca-hashes",              "Node, Service kubernetes",                &[Agent, ApiServer],  DurableStatus),
     row("rkube.dev/public-key",             "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/pod-network",            "Node",                                    &[Agent],             DurableStatus),
+    row("rkube.dev/machine-addresses",      "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/pod-mtu",                "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/wireguard",              "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/ingress-ports",          "Node",                                    &[Agent],             DurableStatus),
@@ -111,6 +112,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/container-options",      "Pod",                                     &[User, Rkubectl],    Setting),
     row("rkube.dev/host-gateway",           "Pod",                                     &[User, Rkubectl],    Setting),
     row("rkube.dev/networks",               "Pod",                                     &[User, Rkubectl],    Setting),
+    row("rkube.dev/client-addresses",       "Service",                                 &[User, Rkubectl],    Setting),
     row("rkube.dev/network-aliases",        "Service",                                 &[User, Rkubectl],    Setting),
     row("rkube.dev/replica-names",          "Service",                                 &[User, Rkubectl],    Setting),
     // Compose. These describe the spec with which they were written, so they must be restored with it.

@@ -24,6 +24,11 @@ pub const NO_ENDPOINTS: &str = "NoEndpoints";
 pub const INGRESS_PORTS: &str = "rkube.dev/ingress-ports";
 /// On a Node: the ports of load balancers on which a process of the node listens, such as `53/UDP,80/TCP`.
 pub const PORTS_IN_USE: &str = "rkube.dev/ports-in-use";
+/// On a Service: its pods see the addresses of clients outside the cluster, whichever node these connect to. With the value
+/// [`UNLESS_SHARED`], the Ingress proxy may still take its ports.
+pub const CLIENT_ADDRESSES: &str = "rkube.dev/client-addresses";
+pub const ALWAYS: &str = "Always";
+pub const UNLESS_SHARED: &str = "UnlessShared";
 /// The reason of a Service's event: a process of a node has taken one of its ports.
 pub const PORT_TAKEN: &str = "PortTakenOnNode";
 /// The reason of a Service's event: that process has released the port.
@@ -66,11 +71,18 @@ pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
 /// Whether the Ingress proxy may take a port of the Service, and pass the connections for unknown hosts on to it. That
 /// hides the client's address, so it is ruled out if the Service depends on the address.
 pub fn can_share_ports(service: &Service) -> bool {
+    let needs_address = client_addresses(service).is_some_and(|value| value != UNLESS_SHARED);
     service.spec.as_ref().is_some_and(|spec| {
-        let keeps_address = spec.external_traffic_policy.as_deref() == Some("Local");
+        let keeps_address =
+            needs_address || spec.external_traffic_policy.as_deref() == Some("Local");
         let checks_address = spec.load_balancer_source_ranges.iter().flatten().next().is_some();
         spec.type_.as_deref() == Some("LoadBalancer") && !keeps_address && !checks_address
     })
+}
+
+/// The Service's [`CLIENT_ADDRESSES`].
+pub fn client_addresses(service: &Service) -> Option<&str> {
+    crate::object::typed::find_annotation(&service.metadata, CLIENT_ADDRESSES)
 }
 
 /// The Service's [`CONDITION`].

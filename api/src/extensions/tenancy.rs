@@ -5,7 +5,7 @@
 //!
 //! | Route | Effect |
 //! | --- | --- |
-//! | `GET /nodes` | Lists the nodes, with only the fields by which a client chooses one for a build. |
+//! | `GET /nodes` | Lists the nodes, with only the fields by which a client chooses one for a build or a port. |
 //! | `GET`, `PUT /catalog` | Reads or replaces the namespace's [`Catalog`](super::images::Catalog), as a ConfigMap. |
 //! | `POST /directory-class` | Creates the [class of Compose's volumes](super::docker::directory_class). |
 //! | `/nodes/NODE/build/…`, `/nodes/NODE/images/…` | The agent's routes, on the namespace's cache and images. |

@@ -15,6 +15,8 @@ pub const CLOCK_SKEW: &str = "ClockSkew";
 pub const POD_NETWORK_BLOCKED: &str = "PodNetworkBlocked";
 /// The node's own DNS server or Ingress proxy does not respond.
 pub const NOT_SERVING: &str = "NotServing";
+/// The host's firewall drops the connections to a port on which the Ingress proxy listens.
+pub const PROXY_FIREWALLED: &str = "ProxyFirewalled";
 /// Another machine acts as this node.
 pub const DUPLICATE_AGENT: &str = "DuplicateAgent";
 

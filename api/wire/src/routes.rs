@@ -53,6 +53,9 @@ pub enum RouteOutcome {
         /// Whether the proxy implements [`rkube_api::ingress::extensions`]. That of release 4c84ab52 ignores them.
         #[serde(default)]
         has_extensions: bool,
+        /// That the node's firewall drops the connections of visitors, a semicolon, and the remedy.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        firewall: Option<String>,
     },
     /// The proxy does not listen on the port for the URL's scheme.
     PortClosed { cause: String },

@@ -6,6 +6,7 @@ use rkube_api::extensions::docker::FileOwner;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// The facts that a plan depends on besides the project.
@@ -47,6 +48,9 @@ pub struct Inputs {
     pub claims: BTreeMap<String, Option<String>>,
     /// The hash and the `nodeAffinity` of each workload that need not move to the current [`Binds::Nodes`], by name.
     pub pinned: BTreeMap<String, (String, Value)>,
+    /// By the address of a published port, the [`NODE_LABEL`](crate::NODE_LABEL) of the nodes that have it. Any other address
+    /// counts as one of the client's machine.
+    pub nodes_by_address: BTreeMap<IpAddr, BTreeSet<String>>,
     /// The node that has the paths of each group.
     pub path_nodes: BTreeMap<PathGroup, String>,
     /// By the name of a volume, the existing claim that holds it under another name than the plan would choose.

@@ -51,6 +51,7 @@ pub use model::Model;
 pub use node_paths::{NodePaths, PathGroup, paths_overlap};
 pub use one_off::{OneOff, OneOffPlan, plan_one_off, tolerate_full_disk};
 pub use order::dependency_order;
+pub use placement::NODE_LABEL;
 pub use plan::{External, Plan, ServicePlan, Upload, Workload, WorkloadKind, plan};
 pub use report::{Diagnostic, Rejections};
 pub use routes::{PROXY_LABELS, has_exact_path};

@@ -18,9 +18,10 @@ use crate::{Binds, NodePaths, PathGroup, constraints, labels, names};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// The label that tells nodes apart.
-pub(crate) const NODE_LABEL: &str = "kubernetes.io/hostname";
+pub const NODE_LABEL: &str = "kubernetes.io/hostname";
 
 /// What ties a pod, or a group of pods, to a node.
 #[derive(Default)]
@@ -29,6 +30,8 @@ struct Ties {
     claims: BTreeMap<String, Claim>,
     /// Whether it uses files, devices or addresses of the machine.
     uses_machine: bool,
+    /// The addresses of its ports that are in [`Inputs::nodes_by_address`](crate::Inputs::nodes_by_address).
+    addresses: BTreeSet<IpAddr>,
     services: BTreeSet<String>,
     /// Empty if the pod may run on any node despite its paths.
     paths: NodePaths,
@@ -68,6 +71,7 @@ impl Sharing {
             let other = others.swap_remove(next);
             ties.claims.extend(other.claims.clone());
             ties.uses_machine |= other.uses_machine;
+            ties.addresses.extend(&other.addresses);
         }
         let listed = if has_profile { &self.active } else { &self.permanent };
         ties.claims.retain(|name, _| listed.contains(name));
@@ -125,7 +129,9 @@ impl Planner<'_> {
         let mut ties = Ties { constraints: constraints::expressions(members), ..Ties::default() };
         for member in members {
             ties.services.insert(member.name.to_owned());
-            ties.uses_machine |= member.service.uses_machine();
+            let is_located = |address: &IpAddr| self.inputs.nodes_by_address.contains_key(address);
+            ties.uses_machine |= member.service.uses_machine(is_located);
+            ties.addresses.extend(member.service.port_addresses().filter(is_located));
             for mount in self.mounts(member).into_values() {
                 match mount.source {
                     Source::Host(path) => {
@@ -143,11 +149,18 @@ impl Planner<'_> {
                 }
             }
         }
+        ties.constraints.extend(self.nodes_with(&ties.addresses));
         let runs_on_each_node = members[0].service.is_global() && ties.claims.is_empty();
         if runs_on_each_node {
             ties.paths = NodePaths::default();
         }
         ties
+    }
+
+    /// The `matchExpressions` for a node that has all these addresses.
+    fn nodes_with(&self, addresses: &BTreeSet<IpAddr>) -> Vec<Value> {
+        let nodes = addresses.iter().map(|address| &self.inputs.nodes_by_address[address]);
+        nodes.map(|nodes| json!({"key": NODE_LABEL, "operator": "In", "values": nodes})).collect()
     }
 
     /// Adds the claims of the pod's group that it does not mount, and returns the pod's `affinity`.
@@ -182,7 +195,8 @@ impl Planner<'_> {
             let selector = json!({"matchLabels": {labels::VOLUME_GROUP: value}});
             required(json!([{"labelSelector": selector, "topologyKey": NODE_LABEL}]))
         });
-        let expressions = constraints::expressions(members);
+        let mut expressions = constraints::expressions(members);
+        expressions.extend(self.nodes_with(&group.addresses));
         pod.hashed_facts.extend(expressions.iter().map(Value::to_string));
         let term = |fields: Value| {
             compact(json!({"matchFields": fields, "matchExpressions": expressions}))

@@ -7,6 +7,7 @@ use crate::names;
 use crate::object::{Metadata, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
+use rkube_api::extensions::balancer::{ALWAYS, CLIENT_ADDRESSES, UNLESS_SHARED};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ const MAX_PORTS: usize = 1024;
 pub(crate) struct Binding {
     pub port: PublishedPort,
     entry: Port,
+    is_shared: bool,
 }
 
 /// An entry of `ports`, parsed.
@@ -92,7 +94,8 @@ impl Planner<'_> {
                 )),
                 None => {
                     others.push((port, request.service));
-                    let binding = Binding { port, entry: request.entry.clone() };
+                    let is_shared = self.model.services[request.service].extension.share_ports;
+                    let binding = Binding { port, entry: request.entry.clone(), is_shared };
                     by_service.entry(request.service.into()).or_default().push(binding);
                 }
             }
@@ -146,8 +149,9 @@ impl Planner<'_> {
         let mut objects = Vec::new();
         let mut port_names = BTreeSet::new();
         let balanced = bindings.iter().filter(|binding| binding.port.host_ip.is_none());
-        let keeps_client_address = balanced.clone().any(|binding| is_host_mode(&binding.entry));
-        let ports = Vec::from_iter(balanced.map(|Binding { port, entry }| {
+        let is_shared = balanced.clone().any(|binding| binding.is_shared);
+        let is_local = balanced.clone().any(|binding| is_host_mode(&binding.entry));
+        let ports = Vec::from_iter(balanced.map(|Binding { port, entry, .. }| {
             let given = entry
                 .name
                 .clone()
@@ -168,10 +172,12 @@ impl Planner<'_> {
                 "selector": selector,
                 "ports": ports,
             });
-            if keeps_client_address {
+            if is_local {
                 spec["externalTrafficPolicy"] = "Local".into();
             }
-            objects.push(self.object("Service", &name, metadata, json!({"spec": spec})));
+            let addresses = if is_shared { UNLESS_SHARED } else { ALWAYS };
+            let metadata = metadata.clone().annotation(CLIENT_ADDRESSES, addresses);
+            objects.push(self.object("Service", &name, &metadata, json!({"spec": spec})));
         }
         // Connections to a loopback address come from the pod's node, which no policy blocks.
         let public = bindings
@@ -202,9 +208,6 @@ impl<'a> Request<'a> {
             None | Some("" | "0") => Some(CHOSEN_PORTS),
             Some(text) => parse_range(text),
         };
-        let address = entry.host_ip.as_deref().filter(|text| !text.is_empty());
-        let address =
-            address.map(|text| text.trim_matches(['[', ']']).parse::<IpAddr>()).transpose();
         let range = match range {
             Some(range) if entry.target > 0 => range,
             _ => {
@@ -212,11 +215,10 @@ impl<'a> Request<'a> {
                 return None;
             }
         };
-        let Ok(address) = address else {
+        let Ok(host_ip) = entry.address() else {
             key.reject("`host_ip` is not an IP address");
             return None;
         };
-        let host_ip = address.filter(|address| !address.is_unspecified());
         Some(Request { service, key, entry, host_ip, range })
     }
 

@@ -36,6 +36,14 @@ impl Verdict {
         matches!(self, Verdict::Tested(RouteOutcome::Served { .. }))
     }
 
+    /// Why visitors cannot reach a route that is served.
+    pub fn firewall(&self) -> Option<&str> {
+        match self {
+            Verdict::Tested(RouteOutcome::Served { firewall, .. }) => firewall.as_deref(),
+            _ => None,
+        }
+    }
+
     pub fn is_untestable(&self) -> bool {
         matches!(self, Verdict::Forbidden(_) | Verdict::Unsupported)
     }

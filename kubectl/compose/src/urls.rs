@@ -124,7 +124,17 @@ impl Route<'_> {
         }
         let mut failures = verdicts.iter().filter(|(_, v)| !v.is_served() && !v.is_untestable());
         if verdicts.iter().any(|(_, verdict)| verdict.is_served()) {
-            session.report("Service", self.service, &format!("Published at {url}"));
+            if verdicts
+                .iter()
+                .any(|(_, verdict)| verdict.is_served() && verdict.firewall().is_none())
+            {
+                session.report("Service", self.service, &format!("Published at {url}"));
+            }
+            for (node, verdict) in &verdicts {
+                if let Some(problem) = verdict.firewall() {
+                    warn(format!("{url} is not published on the node {node}: {problem}"));
+                }
+            }
             for (node, verdict) in failures {
                 warn(format!("the node {node} does not serve {url}: {}", verdict.cause()));
             }

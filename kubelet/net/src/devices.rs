@@ -14,12 +14,14 @@ pub const BRIDGE: &str = "cni0";
 pub const VXLAN: &str = "rkube.vxlan";
 /// The WireGuard interface.
 pub const WIREGUARD: &str = "rkube.wg";
+/// The interface of the [tunnel for outside clients](crate::client_tunnel).
+pub const CLIENTS: &str = "rkube.clients";
 /// The default Ethernet MTU.
 const DEFAULT_MTU: u32 = 1500;
 
 /// Whether an interface leads to the machine itself or to pods.
 pub fn is_inner(name: &str) -> bool {
-    ["lo", BRIDGE, VXLAN, WIREGUARD].contains(&name) || name.starts_with(POD_VETH_PREFIX)
+    ["lo", BRIDGE, VXLAN, WIREGUARD, CLIENTS].contains(&name) || name.starts_with(POD_VETH_PREFIX)
 }
 
 /// The networks that a machine is directly attached to, without loopback and rkube's interfaces.

@@ -69,7 +69,7 @@ impl Changed {
     }
 }
 
-fn read(name: &str) -> Result<String, NetError> {
+pub(crate) fn read(name: &str) -> Result<String, NetError> {
     let path = format!("/proc/sys/{name}");
     let value = std::fs::read_to_string(&path).map_err(|source| NetError::File { path, source })?;
     Ok(value.trim().to_owned())

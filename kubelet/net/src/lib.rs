@@ -10,6 +10,7 @@
 //! per call. The kernel holds the state: a restart reads it back and changes only what differs.
 
 pub mod addresses;
+pub mod client_tunnel;
 pub mod cni;
 pub mod command;
 pub mod conntrack;
@@ -24,6 +25,7 @@ pub mod fuzzing;
 pub mod links;
 pub mod listeners;
 pub mod loopback;
+pub mod neighbors;
 mod netlink;
 pub mod netns;
 pub mod nft;

@@ -6,7 +6,7 @@
 //! hundred ports, and a full write cannot drift.
 
 use crate::command::{NetError, nft};
-use crate::devices::POD_VETH_PREFIX;
+use crate::devices::{CLIENTS, POD_VETH_PREFIX};
 use crate::family::FamilyKeywords;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family, OfFamily};
@@ -76,7 +76,7 @@ pub struct PortMapping {
 /// The table's chains and maps. The maps keep their elements if the table already exists.
 ///
 /// After DNAT, replies return through this node only if the source is masqueraded in two cases: the pod is its own
-/// client (hairpin), or both client and pod are on other nodes. nftables cannot compare two fields of a packet, so the
+/// client (hairpin), or both client and pod are on other nodes and there is no [tunnel](crate::client_tunnel). nftables cannot compare two fields of a packet, so the
 /// set `same` stores pairs of equal addresses.
 ///
 /// Loopback is excluded from host ports: [`crate::loopback`] serves them there.
@@ -120,11 +120,22 @@ table {table} {{
     {ip} saddr {pod_cidr} {ip} daddr != {cluster_cidr} masquerade
     ct status dnat {ip} saddr {pod_cidr} {ip} daddr {pod_cidr} update @same {{ {ip} saddr . {ip} saddr }}
     {ip} saddr . {ip} daddr @same masquerade
-    ct status dnat {ip} saddr != {pod_cidr} {ip} daddr != {pod_cidr} oifname != \"lo\" masquerade
+    ct status dnat {ip} saddr != {pod_cidr} {ip} daddr != {pod_cidr} oifname != \"lo\" oifname != \"{CLIENTS}\" masquerade
   }}
 }}
 "
     )
+}
+
+/// The script that replaces the elements of a set or a map.
+pub(crate) fn fill(
+    kind: &str,
+    table: &str,
+    name: &str,
+    elements: impl Iterator<Item = impl std::fmt::Display>,
+) -> String {
+    let additions = elements.map(|element| format!("add element {table} {name} {{ {element} }}\n"));
+    format!("flush {kind} {table} {name}\n{}", String::from_iter(additions))
 }
 
 type Wanted = BTreeMap<String, (Dual<IpAddr>, Vec<PortMapping>)>;

@@ -1,10 +1,13 @@
 //! Removes the pod network of a deleted node from the machine.
 
 use crate::command::{NetError, ip_json, nft, run, tables};
-use crate::devices::{BRIDGE, VXLAN, WIREGUARD};
+use crate::devices::{BRIDGE, CLIENTS, VXLAN, WIREGUARD};
 use crate::family::FamilyKeywords;
+use crate::firewall::Allow;
 use crate::links::{self, has, is_unplugged};
-use crate::{addresses, firewall, loopback, nft as node_rules, policy, routes, services};
+use crate::{
+    addresses, client_tunnel, firewall, loopback, nft as node_rules, policy, routes, services,
+};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 use serde_json::Value;
@@ -40,6 +43,9 @@ pub async fn remove(
         run("ip", &["link", "delete", tunnel], "").await?;
         done.push(format!("device {tunnel}"));
     }
+    if client_tunnel::remove().await? {
+        done.push(format!("device {CLIENTS}"));
+    }
     links::remove().await?;
     let moving = addresses::remove_all().await?;
     done.extend((moving > 0).then(|| format!("{moving} load balancer IPs")));
@@ -49,9 +55,9 @@ pub async fn remove(
         nft(&format!("delete table {table}\n")).await?;
         done.push(format!("rules of table {table}"));
     }
-    let pods: Vec<_> =
-        pods.into_iter().flat_map(Dual::iter).map(firewall::Allow::Through).collect();
-    if firewall::revoke(firewall::NODE_MARK, &pods).await? {
+    let mut allowed = Vec::from_iter(pods.into_iter().flat_map(Dual::iter).map(Allow::Through));
+    allowed.push(Allow::Clients(Family::V4));
+    if firewall::revoke(firewall::NODE_MARK, &allowed).await? {
         done.push("rkube's rules from the host firewall".into());
     }
     let loopback = ip_json(&["addr", "show", "dev", "lo"]).await?;

@@ -292,6 +292,7 @@ impl Node {
             paths: watch::Sender::default(),
             neighbors: watch::Sender::default(),
             reported: watch::Sender::default(),
+            stored_addresses: watch::Sender::default(),
             conditions: Conditions::default(),
             rivals: watch::Sender::default(),
             probe_pod: watch::Sender::default(),
@@ -320,6 +321,7 @@ impl Node {
             unreachable: unreachable.subscribe(),
             proxy: pods.proxy.clone(),
             agent_dir: self.dir.clone(),
+            admitted: self.args.pod_network.pod_network_clients.clone(),
         };
         let kubelet = || {
             let client = client.clone();
@@ -341,6 +343,20 @@ impl Node {
             || async { match network.keep_firewall_open(membership.cluster_dns).await {} };
         let check_network = || async {
             match network::check(&client, &network, self.args.kubelet.kubelet_port).await {}
+        };
+        let check_firewall = || async {
+            match crate::ingress::firewall::follow(&pods.proxy, &network.conditions).await {}
+        };
+        let publish_addresses = || async {
+            let stored = network.stored_addresses.subscribe();
+            let Err(error) = network::machine_addresses::publish(
+                client.clone(),
+                &self.name,
+                network.cluster_cidr,
+                stored,
+            )
+            .await;
+            tracing::error!(%error, "failed to read this machine's addresses");
         };
         let keep_host = || async { match keeper.lock().await.run().await {} };
         let test_self = || async { match self_test.run().await {} };
@@ -395,6 +411,8 @@ impl Node {
                 tasks.supervise("node-probes", probe_nodes),
                 tasks.supervise("policies", keep_policies),
                 tasks.supervise("firewall", keep_firewall),
+                tasks.supervise("firewall-check", check_firewall),
+                tasks.supervise("machine-addresses", publish_addresses),
                 services::follow(
                     client.clone(),
                     around,

@@ -43,6 +43,8 @@ pub struct NodeState {
     /// Receives the Ingress proxy while it runs.
     pub proxy: watch::Sender<Option<ingress::RunningProxy>>,
     pub agent_dir: std::path::PathBuf,
+    /// The networks outside the cluster that may connect to cluster IPs.
+    pub admitted: Vec<ipnet::IpNet>,
 }
 
 impl NodeState {
@@ -73,7 +75,8 @@ pub async fn follow(
     // The virtual IP of all Ingresses.
     let ingress_address = watch::Sender::new(None);
     let rules = || async {
-        let serving = Serving::new(client.clone(), &state.name, state.ips, membership);
+        let serving =
+            Serving::new(client.clone(), &state.name, state.ips, membership, &state.admitted);
         match keep_rules(client.clone(), state.clone(), serving, services, &changes).await {}
     };
     let ingresses = || async {

@@ -47,10 +47,18 @@ struct Guards {
 
 impl Serving {
     /// Creates the empty state. `ips` are the node's IPs.
-    pub fn new(client: Client, node: &str, ips: Dual<IpAddr>, membership: &Membership) -> Self {
+    pub fn new(
+        client: Client,
+        node: &str,
+        ips: Dual<IpAddr>,
+        membership: &Membership,
+        admitted: &[IpNet],
+    ) -> Self {
         let service_cidrs = membership.service_cidr;
         let dns = membership.cluster_dns;
-        let proxy = |(services, pods)| Proxy::new(Ranges { services, pods, dns });
+        let proxy = |(services, pods)| {
+            Proxy::new(Ranges { services, pods, dns }).admitting(admitted.to_vec())
+        };
         Serving {
             ips,
             service_cidrs,

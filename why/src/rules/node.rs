@@ -5,10 +5,13 @@ use crate::object::{condition_text, event_text, joined, last_seen, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use jiff::SignedDuration;
-use rkube_api::extensions::reachability::UNREACHABLE_NODES;
+use k8s_openapi::api::core::v1::Node;
+use rkube_api::extensions::pod_network::{AUTO, AUTO_VXLAN, lacks_encryption};
+use rkube_api::extensions::reachability::{POD_NETWORK, UNREACHABLE_NODES};
 use rkube_api::kinds;
 use rkube_api::object::{condition, is_finished, is_node_ready, list, name, text};
 use rkube_wire::node_conditions;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// How long a cancellation of builds is reported.
@@ -17,6 +20,7 @@ const CANCELLED_BUILDS_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
     let mut findings = condition_faults(node);
     findings.extend(cancelled_builds(cluster, node));
+    findings.extend(unencrypted_traffic(cluster, node));
     if cluster.is_survey() {
         // Starting from the reports, a healthy cluster needs no search among all nodes for each one.
         let reported =
@@ -45,6 +49,36 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
         );
     }
     Diagnosis { findings, ..Diagnosis::new(summary) }
+}
+
+/// Reports a node with a public address whose pods exchange clear text with those of another node.
+fn unencrypted_traffic(cluster: &Cluster<'_>, node: &Value) -> Option<Finding> {
+    let is_automatic = |node: &Value| {
+        [AUTO, AUTO_VXLAN].contains(&text(&node["metadata"]["annotations"][POD_NETWORK]))
+    };
+    if !is_automatic(node) || !lacks_encryption(&Node::deserialize(node).ok()?) {
+        return None;
+    }
+    let all = cluster.quietly(|| cluster.list(kinds::NODE, ""))?;
+    let other = all.iter().find(|other| name(other) != name(node) && is_automatic(other))?;
+    let cause = format!(
+        "it has a public address, and the traffic between its pods and those of {} is not encrypted",
+        name(other)
+    );
+    let remedy = Remedy::new("open UDP port 51842 between the nodes, and switch to WireGuard");
+    Some(Finding::warning("PodTrafficUnencrypted", node, cause).remedy(remedy.run(
+        "",
+        "cluster encrypt",
+        &[],
+    )))
+}
+
+/// The nodes whose firewalls block a port of the Ingress proxy.
+pub fn firewalled_proxies(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let nodes = cluster.quietly(|| cluster.list(kinds::NODE, "")).unwrap_or_default().iter();
+    nodes
+        .filter_map(|node| fault(node, condition(node, node_conditions::PROXY_FIREWALLED)))
+        .collect()
 }
 
 /// Reports that a node has recently cancelled its builds.
@@ -168,6 +202,9 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
         }
         node_conditions::DISK_ALMOST_FULL => {
             Finding::warning("DiskAlmostFull", node, state).remedy(Remedy::new(advice))
+        }
+        node_conditions::PROXY_FIREWALLED => {
+            Finding::warning("ProxyFirewalled", node, state).remedy(Remedy::new(advice))
         }
         "PIDPressure" => pressure("process IDs", "stop the pod that creates too many processes"),
         _ => Finding::error("NodeCondition", node, format!("it reports {kind}: {state}"))

@@ -15,6 +15,7 @@ use crate::rest;
 use http::{Request, Response, StatusCode};
 use rkube_api::ApiError;
 use rkube_api::extensions::docker::directory_class;
+use rkube_api::extensions::pod_network::MACHINE_ADDRESSES;
 use rkube_api::object::{self, list};
 use rkube_store::{Key, Scope, View};
 use route::Route;
@@ -78,12 +79,14 @@ fn nodes(view: &View) -> Result<Value, ApiError> {
     for stored in view.range(&Scope::all("nodes"), None) {
         let node: Value = serde_json::from_slice(&stored.json()).map_err(ApiError::internal)?;
         let info = &node["status"]["nodeInfo"];
+        let addresses = &node["metadata"]["annotations"][MACHINE_ADDRESSES];
         let conditions = list(&node["status"]["conditions"]).iter();
         let conditions = conditions.map(|c| json!({"type": c["type"], "status": c["status"]}));
         items.push(json!({
             "metadata": {
                 "name": object::name(&node),
                 "creationTimestamp": node["metadata"]["creationTimestamp"],
+                "annotations": {MACHINE_ADDRESSES: addresses.as_str().unwrap_or_default()},
             },
             "spec": {"unschedulable": node["spec"]["unschedulable"]},
             "status": {

@@ -49,6 +49,7 @@ pub const SERVICE: Type = route![
     Field("any_node", Bool, Optional),
     Field("routes", List(&ROUTE, Replace), Optional),
     Field("schedule", String, Explicit),
+    Field("share_ports", Bool, Optional),
     Field("timezone", String, Optional)
 ];
 

@@ -17,6 +17,8 @@ pub struct Extension {
     pub timezone: Option<String>,
     /// Whether the service may move, although it mounts paths of its node.
     pub any_node: bool,
+    /// Whether the built-in proxy may take the service's ports, which hides the addresses of its clients.
+    pub share_ports: bool,
 }
 
 /// The keys of a route.

@@ -212,7 +212,7 @@ impl Model {
     /// also does if it shares a volume with one that has one.
     pub fn uses_machine(&self) -> bool {
         self.all_bind_sources().next().is_some()
-            || self.all_services().any(|(_, s)| s.uses_machine())
+            || self.all_services().any(|(_, s)| s.uses_machine(|_| false))
     }
 
     /// The bind mounts of the active and the inactive services.

@@ -5,6 +5,7 @@ use super::{Build, Develop, Extension, Interval, Number};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::{AddrParseError, IpAddr};
 
 /// A service.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -156,12 +157,16 @@ impl Service {
     }
 
     /// Whether the service uses the network, an address or a device of its machine.
-    pub(crate) fn uses_machine(&self) -> bool {
-        let has_address =
-            |port: &Port| !matches!(port.host_ip.as_deref(), None | Some("0.0.0.0" | "::"));
+    /// An address that `is_elsewhere` does not count.
+    pub(crate) fn uses_machine(&self, is_elsewhere: impl Fn(&IpAddr) -> bool) -> bool {
         self.network_mode() == NetworkMode::Host
-            || self.ports.iter().any(has_address)
+            || self.port_addresses().any(|address| !is_elsewhere(&address))
             || !self.devices.is_empty()
+    }
+
+    /// The addresses of the ports that are published on only one.
+    pub fn port_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.ports.iter().filter_map(|port| port.address().ok()?)
     }
 
     /// The limit for its processes and threads. Zero and negative numbers mean that there is none.
@@ -359,6 +364,16 @@ pub struct Port {
     pub app_protocol: Option<String>,
     /// `ingress` or `host`.
     pub mode: Option<String>,
+}
+
+impl Port {
+    /// `None` stands for all addresses.
+    pub(crate) fn address(&self) -> Result<Option<IpAddr>, AddrParseError> {
+        let text = self.host_ip.as_deref().filter(|text| !text.is_empty());
+        let address =
+            text.map(|text| text.trim_matches(['[', ']']).parse::<IpAddr>()).transpose()?;
+        Ok(address.filter(|address| !address.is_unspecified()))
+    }
 }
 
 /// The protocol of a port. It is displayed in lowercase, as Compose writes it.

@@ -20,6 +20,9 @@ use rkube_kubectl_core::error::{Error, Result, found};
 use serde::Deserialize;
 use serde_json::Value;
 
+const SHARING_ADVICE: &str = "set `x-rkube: {share_ports: true}` without `mode: host`, with which the service sees a \
+                              private address for all clients";
+
 /// The ports on which the nodes' proxy serves Ingresses; 0 stands for none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct ProxyPorts {
@@ -89,7 +92,11 @@ pub async fn check(
         problems.extend(routes.iter().filter_map(|route| closed_port(route, proxy, &holders)));
     }
     let held = tracker.read(ports::held_by_project)?;
-    contested.retain(|(_, port)| !held.contains(&(*port, Protocol::Tcp)));
+    let was_exclusive = tracker.read(|snapshot| ports::exclusive(snapshot.services()))??;
+    contested.retain(|&(_, port)| {
+        let stops_sharing = !can_share(port) && !was_exclusive.contains(&(port, Protocol::Tcp));
+        stops_sharing || !held.contains(&(port, Protocol::Tcp))
+    });
     for (service, port) in contested {
         let obstacle = if can_share(port) {
             served
@@ -97,7 +104,7 @@ pub async fn check(
                 .find(|ingress| has_no_host(ingress))
                 .map(|ingress| (ingress, "give that a host"))
         } else {
-            served.first().map(|ingress| (ingress, "remove `mode: host`"))
+            served.first().map(|ingress| (ingress, SHARING_ADVICE))
         };
         problems.extend(obstacle.map(|(ingress, advice)| {
             format!(
@@ -120,10 +127,8 @@ fn closed_port(route: &Value, proxy: ProxyPorts, holders: &Holders) -> Option<St
     let Holder { service, can_share } = holders.get(&(port, Protocol::Tcp))?;
     let obstacle = match (can_share, has_no_host(route)) {
         (true, false) => return None,
-        (true, true) => "only a route with a host can share it",
-        (false, _) => {
-            "that needs the addresses of its clients, as with `mode: host`, so the built-in proxy cannot share it"
-        }
+        (true, true) => "only a route with a host can share it".into(),
+        (false, _) => format!("to share the port, its owner must {SHARING_ADVICE}"),
     };
     Some(format!(
         "failed to publish {}: port {port}/tcp is already allocated by the Service {service}; {obstacle}",

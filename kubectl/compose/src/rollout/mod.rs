@@ -20,6 +20,7 @@
 //! Nothing locks the project, and `execute` does not repeat these checks. They hold only if no other client
 //! changes the same objects between `prepare` and `execute`.
 
+mod addresses;
 pub(crate) mod backups;
 pub(crate) mod classes;
 pub(crate) mod conflicts;
@@ -161,6 +162,8 @@ impl<'a> Rollout<'a> {
         let has_objects = !live.is_empty() || !existing.is_empty();
         namespace.check(session, has_objects).await?;
         inputs.links_binds = !request.is_addition && backups::links_binds(session, &binds).await?;
+        let address_owners = addresses::Owners::find(session, &tracker, model).await?;
+        inputs.nodes_by_address = address_owners.for_planner(&binds);
         inputs.binds = binds;
         inputs.classes = classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
@@ -188,6 +191,7 @@ impl<'a> Rollout<'a> {
             node_paths::require_release_of_all(session, &tracker, Release::V0_4, &operation)
                 .await?;
         }
+        address_owners.check(session, model, &draft.runnables())?;
         let adopted = found.adopted;
         draft.external.retain(|external| !volumes::is_adopted(external, &adopted));
         let project = node_paths::Project {

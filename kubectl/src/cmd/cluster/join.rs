@@ -1,7 +1,8 @@
 //! `cluster create` and `cluster add`.
 
 use super::backup;
-use super::flags::{has_flag, inherited};
+use super::encryption;
+use super::flags::{flag_value, has_flag, inherited};
 use super::kubeconfig::{ContextArgs, update_members};
 use super::machine::{Machine, collect_results, unchanged, words};
 use super::network;
@@ -111,7 +112,7 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
     };
     let (name, site, joiners) = check.await.map_err(unchanged)?;
     let packages = upload(&joiners, args.packages(), site.as_ref()).await?;
-    let staged = prepare(joiners, packages, site.as_ref()).await?;
+    let staged = prepare(login, joiners, packages, site.as_ref()).await?;
     let site = start_all(ctx, login, site, staged).await?;
     args.context.select(ctx, &site, &name).await
 }
@@ -185,7 +186,7 @@ pub async fn add(ctx: &Context, login: &Login, args: &AddArgs) -> Result<()> {
     };
     let (names, joiners, mut site) = check.await.map_err(unchanged)?;
     let packages = upload(&joiners, &args.machines.packages, Some(&site)).await?;
-    let staged = prepare(joiners, packages, Some(&site)).await?;
+    let staged = prepare(login, joiners, packages, Some(&site)).await?;
     join(ctx, &mut site, staged).await?;
     update_members(ctx, &site).await?;
     if role == Role::Agent {
@@ -312,13 +313,15 @@ pub async fn upload(
 
 /// Checks all machines, installs their packages, and checks them again with the programs that the packages added.
 pub async fn prepare(
+    login: &Login,
     mut joiners: Vec<Joiner>,
     packages: Vec<Staged>,
     site: Option<&Site>,
 ) -> Result<Vec<(Joiner, Staged)>> {
-    if let Err(error) = network::prepare(&mut joiners, site).await {
-        return Err(abandon(&joiners, error).await);
-    }
+    let has_public_node = match network::prepare(&mut joiners, site).await {
+        Ok(has_public_node) => has_public_node,
+        Err(error) => return Err(abandon(&joiners, error).await),
+    };
     // Warnings are shown by the second check.
     let check = async |(joiner, staged): (&Joiner, &Staged)| {
         joiner.machine.ssh.run(&joiner.check_script(staged, site, staged.has_dependencies())).await
@@ -332,6 +335,21 @@ pub async fn prepare(
         joiner.machine.ssh.show(&joiner.check_script(staged, site, false)).await
     };
     collect_results(join_all(staged.iter().map(install)).await)?;
+    let chooses =
+        |(joiner, _): &(Joiner, Staged)| match flag_value(&joiner.all_flags(site), "pod-network") {
+            None | Some("auto") => has_public_node,
+            Some(mode) => mode == "wireguard",
+        };
+    let is_alone = site.is_none() && staged.len() == 1;
+    let is_requested = site.map(encryption::is_requested).transpose()?.unwrap_or(false);
+    if !is_alone && (is_requested || staged.iter().any(chooses)) {
+        let existing = match site {
+            Some(site) => site.connect(login, &site.ready_nodes()).await?,
+            None => Vec::new(),
+        };
+        let joining = staged.iter().map(|(joiner, _)| &joiner.machine);
+        encryption::install_tools(joining.chain(&existing)).await?;
+    }
     Ok(staged)
 }
 
@@ -364,6 +382,7 @@ async fn join(
         let token = site.entry.run(&create_token).await?;
         joiner.start(&staged, &flags, &token).await?;
         joiner.settle(site).await?;
+        encryption::test(site, std::slice::from_ref(&joiner.machine)).await?;
     }
     if site.members.len().is_multiple_of(2) {
         ctx.io.warn("an even number of members tolerates no more failures than one fewer; add another member");

@@ -5,6 +5,7 @@
 
 mod access;
 mod backup;
+mod encryption;
 mod facts;
 mod flags;
 mod join;
@@ -48,6 +49,11 @@ pub enum ClusterCommand {
   # Upgrade to the packages in a directory
   rkubectl cluster upgrade --package target/package")]
     Upgrade(upgrade::UpgradeArgs),
+    /// Encrypt the pods' traffic between nodes with public addresses, as a new cluster does
+    #[command(after_help = "Examples:
+  # Install and test WireGuard; after a failure, the nodes keep their transport
+  rkubectl cluster encrypt")]
+    Encrypt,
     /// Enable scheduled backups of the cluster's objects and volumes
     #[command(after_help = "Examples:
   # Back up to a bucket, with the AWS_* credentials of this shell
@@ -82,6 +88,7 @@ pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {
         ClusterCommand::Add(args) => join::add(ctx, login, &args).await,
         ClusterCommand::Remove(args) => remove::run(ctx, login, &args).await,
         ClusterCommand::Upgrade(args) => upgrade::run(ctx, login, &args).await,
+        ClusterCommand::Encrypt => encryption::run(ctx, login).await,
         ClusterCommand::Backup(args) => backup::run(ctx, login, &args).await,
         ClusterCommand::Restore(args) => restore::run(ctx, login, &args).await,
         ClusterCommand::Kubeconfig(args) => kubeconfig::run(ctx, login, &args).await,

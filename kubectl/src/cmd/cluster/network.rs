@@ -5,6 +5,7 @@ use super::join::Joiner;
 use super::machine::{Machine, collect_results, words};
 use super::site::Site;
 use futures::future::join_all;
+use rkube_api::extensions::pod_network::is_public;
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_wire::machine::Role;
@@ -99,7 +100,9 @@ impl Purpose {
 }
 
 /// Makes the new members use the cluster's network, and fails if a port is blocked without which a machine cannot join.
-pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<()> {
+/// Returns whether a new node has a public address.
+pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<bool> {
+    let mut has_public_node = false;
     let mut ports = site.map(ports_of_members).unwrap_or_default();
     for (index, joiner) in joiners.iter_mut().enumerate() {
         let member =
@@ -108,6 +111,7 @@ pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<()> 
             joiner.machine.ssh.warn("its address is unknown, so its ports are not tested");
             continue;
         };
+        has_public_node |= joiner.has_node() && is_public(address);
         ports.extend(ports_of_joiner(joiner, index, site, address));
     }
     let needed_by = |client: Option<usize>, role: Role| {
@@ -123,7 +127,7 @@ pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<()> 
         clients.push((&joiner.machine, needed_by(Some(index), joiner.role)));
     }
     let tests = clients.iter().map(|(machine, ports)| test_ports(machine, ports));
-    collect_results(join_all(tests).await).map(drop)
+    collect_results(join_all(tests).await).map(|_| has_public_node)
 }
 
 /// The ports of the healthy members. One that is down must not prevent its replacement.

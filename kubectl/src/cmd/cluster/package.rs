@@ -180,22 +180,12 @@ impl Staged {
     /// Installs the package, which restarts nothing. The output goes to a file, so that the package manager completes
     /// after the connection is lost.
     pub async fn install(&self, machine: &Machine) -> Result<()> {
-        // The versions of two commits have no order. A new machine is often busy with automatic updates.
-        let apt = "apt-get -y -o DPkg::Lock::Timeout=600";
-        let install =
-            format!("{apt} install --no-remove --reinstall --allow-downgrades ./rkube.deb");
-        // That timeout does not apply to the lock on the lists.
-        let update = format!(
-            "for attempt in $(seq 120); do LC_ALL=C {apt} update >update.log 2>&1 && break; \
-             grep -q 'Could not get lock' update.log || break; sleep 5; done; cat update.log"
-        );
         // Only rpm replaces a package whatever its version, and only dnf installs new dependencies.
         let upgrade = "rpm -U --force rkube.rpm || { rpm -qp --requires rkube.rpm | grep -v '^rpmlib(' | \
             xargs -d '\\n' dnf -y install && rpm -U --force rkube.rpm; }";
         let script = match self.format {
-            Format::Deb => format!(
-                "export DEBIAN_FRONTEND=noninteractive; {install} || {{ {update}; {install}; }}"
-            ),
+            // The versions of two commits have no order.
+            Format::Deb => apt_install("--reinstall --allow-downgrades ./rkube.deb"),
             Format::Rpm => {
                 format!("if rpm -q rkube; then {upgrade}; else dnf -y install ./rkube.rpm; fi")
             }
@@ -208,6 +198,29 @@ impl Staged {
             .await
             .map(drop)
     }
+}
+
+/// The script that installs packages, and updates the lists if necessary. A new machine is often busy with automatic updates.
+fn apt_install(arguments: &str) -> String {
+    let apt = "apt-get -y -o DPkg::Lock::Timeout=600";
+    let install = format!("{apt} install --no-remove {arguments}");
+    // That timeout does not apply to the lock on the lists.
+    let update = format!(
+        "for attempt in $(seq 120); do output=$(LC_ALL=C {apt} update 2>&1) && break; \
+         case $output in *'Could not get lock'*) sleep 5;; *) break;; esac; done; echo \"$output\""
+    );
+    format!("export DEBIAN_FRONTEND=noninteractive; {install} || {{ {update}; {install}; }}")
+}
+
+pub async fn install_from_distribution(machine: &Machine, package: &str) -> Result<()> {
+    let script = match machine.package_manager.as_str() {
+        "" => return Err(machine.ssh.error(&format!("install {package}, and repeat the command"))),
+        manager if manager.ends_with("apt-get") => {
+            apt_install(&format!("--no-install-recommends {package}"))
+        }
+        _ => format!("dnf -y install {package}"),
+    };
+    machine.ssh.run(&script).await.map(drop)
 }
 
 #[cfg(test)]

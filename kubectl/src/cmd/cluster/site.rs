@@ -183,6 +183,10 @@ impl Site {
         self.members.iter().map(Member::name).chain(self.nodes.iter().map(name)).collect()
     }
 
+    pub fn ready_nodes(&self) -> Vec<&str> {
+        self.nodes.iter().filter(|node| is_node_ready(node)).map(name).collect()
+    }
+
     pub fn recorded_destination(&self, name: &str) -> Option<&str> {
         self.destinations.get(name).map(String::as_str)
     }

@@ -17,6 +17,7 @@ impl Allow {
         match self {
             Allow::By(device, _) => Some(("interface", device.clone())),
             Allow::Through(net) => Some(("source", net.to_string())),
+            Allow::Clients(_) => Some(("interface", crate::devices::CLIENTS.into())),
             Allow::To(_) | Allow::ByService(_) => None,
         }
     }

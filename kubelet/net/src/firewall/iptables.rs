@@ -21,6 +21,8 @@ impl Allow {
             Allow::Through(net) => vec![format!("FORWARD -s {net}"), format!("FORWARD -d {net}")],
             Allow::To(ip) => vec![format!("INPUT -d {}", IpNet::from(*ip))],
             Allow::ByService(_) => vec!["INPUT -m conntrack --ctstate DNAT".into()],
+            // It is from or to a pod.
+            Allow::Clients(_) => Vec::new(),
         }
     }
 }

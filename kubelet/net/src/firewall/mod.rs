@@ -3,6 +3,7 @@
 //! A packet that one table drops cannot be accepted by another. Docker, ufw and firewalld drop unknown traffic, so
 //! rkube adds rules to them: as few as possible, none where nothing is dropped, and all are removed with the cluster.
 
+pub mod blocked;
 mod firewalld;
 mod iptables;
 
@@ -31,12 +32,14 @@ pub enum Allow {
     To(IpAddr),
     /// Input traffic that a Service has translated.
     ByService(Family),
+    /// The traffic of the [tunnel for outside clients](crate::client_tunnel).
+    Clients(Family),
 }
 
 impl Allow {
     fn family(&self) -> Family {
         match self {
-            Allow::By(_, family) | Allow::ByService(family) => *family,
+            Allow::By(_, family) | Allow::ByService(family) | Allow::Clients(family) => *family,
             Allow::Through(net) => net.family(),
             Allow::To(ip) => ip.family(),
         }
@@ -91,22 +94,40 @@ pub async fn keep(mark: &str, wanted: &[Allow]) -> ! {
 }
 
 async fn keep_once(mark: &str, wanted: &[Allow]) -> Result<!, NetError> {
-    let to_error = |source| NetError::File { path: "nftables notifications".into(), source };
-    let mut notices = Notices::open().map_err(to_error)?;
+    let mut changes = Changes::open()?;
     loop {
         if allow(mark, wanted).await? {
             tracing::info!(
                 "the host firewall drops traffic by default; added rules that allow cluster traffic"
             );
         }
+        changes
+            .next(|table| iptables::TABLES.contains(&table) || table == firewalld::TABLE)
+            .await?;
+    }
+}
+
+/// A subscription to the changes of nftables tables.
+pub struct Changes(Notices);
+
+impl Changes {
+    pub fn open() -> Result<Self, NetError> {
+        Notices::open().map(Changes).map_err(Self::error)
+    }
+
+    /// Waits until a table may have changed whose family and name are `is_watched`.
+    pub async fn next(&mut self, is_watched: fn(&str) -> bool) -> Result<(), NetError> {
         let concerns = |notice: &Notice| match notice {
-            Notice::Gone(table) | Notice::Changed(table) => {
-                iptables::TABLES.contains(&table.as_str()) || table == firewalld::TABLE
-            }
+            Notice::Gone(table) | Notice::Changed(table) => is_watched(table),
             Notice::Missed => true,
         };
-        while !notices.next().await.map_err(to_error)?.iter().any(concerns) {}
+        while !self.0.next().await.map_err(Self::error)?.iter().any(concerns) {}
         // Firewall tools write their rules in many steps, so wait for them to finish.
         tokio::time::sleep(SETTLE_DELAY).await;
+        Ok(())
+    }
+
+    fn error(source: std::io::Error) -> NetError {
+        NetError::File { path: "nftables notifications".into(), source }
     }
 }

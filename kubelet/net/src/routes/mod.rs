@@ -185,7 +185,7 @@ pub async fn remove_all() -> Result<usize, NetError> {
 #[derive(Debug, Default)]
 pub struct Routes {
     applied: BTreeSet<Route>,
-    /// This node's public key, or why it has none; `None` if no node requests WireGuard.
+    /// This node's public key, or why it has none; `None` if no path to another node needs WireGuard.
     pub wireguard: Option<Result<String, NetError>>,
 }
 
@@ -195,10 +195,10 @@ impl Routes {
         let is_encrypted =
             |p: &&Peer| local.is_other(p) && local.transport(p) == Transport::Wireguard;
         let encrypted: Vec<&Peer> = peers.iter().filter(is_encrypted).collect();
-        self.wireguard = if local.mode == Mode::Wireguard || !encrypted.is_empty() {
-            Some(wireguard::sync(local, &encrypted).await)
-        } else {
+        self.wireguard = if encrypted.is_empty() {
             None
+        } else {
+            Some(wireguard::sync(local, &encrypted).await)
         };
         let hop =
             if matches!(self.wireguard, Some(Ok(_))) { Hop::Wireguard } else { Hop::Prohibited };

@@ -4,7 +4,7 @@ use crate::devices::Links;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
-use rkube_api::family::Dual;
+use rkube_api::family::{Dual, Family};
 use std::net::{IpAddr, SocketAddr};
 
 /// A node's requested transport for traffic between its pods and those of other nodes. If two nodes differ, the later
@@ -136,9 +136,7 @@ impl Local {
     pub fn mtu(&self, transport: Transport) -> u32 {
         let overhead = match transport {
             Transport::Direct => 0,
-            // The IP, UDP, VXLAN and Ethernet headers.
-            Transport::Vxlan if self.node_ip.is_ipv4() => 50,
-            Transport::Vxlan => 70,
+            Transport::Vxlan => super::vxlan::overhead(Family::of(self.node_ip)),
             // WireGuard peers may have addresses of either IP family.
             Transport::Wireguard => 80,
         };

@@ -64,23 +64,33 @@ pub fn sender_rules(family: Family, nodes: &BTreeSet<IpAddr>) -> String {
     let table = family.table(nft::NAME);
     let ip = family.word();
     let address = family.addresses();
-    // The VNI follows the UDP header and 32 bits of flags.
-    let tunneled = format!("udp dport {PORT} @th,96,24 {VNI}");
-    let elements = nodes.iter().map(|node| format!("add element {table} nodes {{ {node} }}\n"));
+    let tunneled = packets_with(VNI);
     format!(
         "table {table} {{
   set nodes {{ type {address}; }}
   chain tunnel-input {{ type filter hook input priority filter; }}
   chain tunnel-forward {{ type filter hook forward priority filter; }}
 }}
-flush set {table} nodes
 flush chain {table} tunnel-input
 flush chain {table} tunnel-forward
 add rule {table} tunnel-input {tunneled} {ip} saddr != @nodes drop
 add rule {table} tunnel-forward {tunneled} {ip} daddr @nodes drop
 {}",
-        String::from_iter(elements)
+        nft::fill("set", &table, "nodes", nodes.iter())
     )
+}
+
+/// The nftables match for the packets of one tunnel. The VNI follows the UDP header and 32 bits of flags.
+pub(crate) fn packets_with(vni: u32) -> String {
+    format!("udp dport {PORT} @th,96,24 {vni}")
+}
+
+/// The size of the IP, UDP, VXLAN and Ethernet headers.
+pub(crate) fn overhead(family: Family) -> u32 {
+    match family {
+        Family::V4 => 50,
+        Family::V6 => 70,
+    }
 }
 
 /// Four bytes that identify a node.
@@ -99,7 +109,7 @@ pub(super) fn mac(node_ip: IpAddr) -> String {
 
 /// The next hop to a node's pod CIDR. It only serves to select the MAC. IPv6 rejects a next hop that another route
 /// covers.
-pub(super) fn next_hop(to: IpNet, node_ip: IpAddr) -> IpAddr {
+pub(crate) fn next_hop(to: IpNet, node_ip: IpAddr) -> IpAddr {
     match to {
         IpNet::V4(_) => own_address(to),
         IpNet::V6(_) => Ipv6Addr::from_bits(0xfe80 << 112 | u128::from(number(node_ip))).into(),

@@ -7,6 +7,7 @@ use super::ruleset::Ruleset;
 use super::selection::{EndpointAddr, select_endpoints};
 use super::slots::{Frontend, SLOTS, one_of};
 use super::{Name, NodeInfo, Port, Service, Services, Target};
+use crate::client_tunnel::REQUEST_MARK;
 use crate::family::FamilyKeywords;
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
@@ -188,9 +189,9 @@ impl PortBuilder<'_> {
     /// The step for external traffic. Traffic from pods and from the node itself counts as internal at any address, so
     /// `externalTrafficPolicy: Local` does not apply to it.
     fn outside<'a>(&self, rules: &mut Ruleset, all: &'a [EndpointAddr]) -> Step<'a> {
-        let Service { internal_local, external_local, .. } = self.service;
+        let Service { internal_local, external_local, keeps_client_addresses, .. } = self.service;
         let everywhere = Step::Select(if *internal_local { "cluster" } else { "service" }, all);
-        if !external_local {
+        if !external_local && !keeps_client_addresses {
             return everywhere;
         }
         let everywhere = self.chain_for(rules, &everywhere);
@@ -198,7 +199,12 @@ impl PortBuilder<'_> {
         let inside =
             format!("{ip} saddr @pods goto {everywhere}\nfib saddr type local goto {everywhere}\n");
         let external = self.chain("external");
-        self.add(rules, &external, inside, &self.endpoints(true));
+        if *external_local {
+            self.add(rules, &external, inside, &self.endpoints(true));
+        } else {
+            let tunneled = format!("ct mark set {REQUEST_MARK} goto {everywhere}\n");
+            rules.chains.insert(external.clone(), inside + &tunneled);
+        }
         Step::Goto(external)
     }
 

@@ -97,6 +97,8 @@ pub struct Service {
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`
     pub external_local: bool,
+    /// Whether outside clients reach other nodes' endpoints through the [tunnel](crate::client_tunnel).
+    pub keeps_client_addresses: bool,
     /// See [`rkube_api::extensions::balancer::can_share_ports`].
     pub can_share_ports: bool,
     /// `publishNotReadyAddresses`

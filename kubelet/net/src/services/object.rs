@@ -65,6 +65,7 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
         affinity,
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
+        keeps_client_addresses: balancer::client_addresses(object).is_some(),
         can_share_ports: balancer::can_share_ports(object),
         publishes_unready: spec.publish_not_ready_addresses == Some(true),
         foreign_proxy: labels.is_some_and(|l| l.contains_key(PROXY_NAME_LABEL)),

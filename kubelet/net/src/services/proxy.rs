@@ -2,7 +2,7 @@
 //!
 //! Each IP family has a table [`NAME`]. Maps lead from address, protocol and port to an endpoint or to the chain of a
 //! Service port, so the cost per packet does not depend on the number of Services. Traffic to a Service IP that matches
-//! no endpoint is rejected immediately.
+//! no endpoint is rejected immediately, and that of other machines is dropped.
 //!
 //! Load balancer ports are ordinary ports of the node: a local process that listens on one takes precedence, which the
 //! kernel checks for every connection (`socket`). Connections from local processes to those ports go through
@@ -26,7 +26,7 @@ use std::net::IpAddr;
 pub const NAME: &str = "rkube-services";
 
 /// The static part of the table. Node ports are not served on loopback: see [`crate::loopback`].
-fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
+fn base(Ranges { services: service_cidr, pods, dns }: Ranges, admitted: &[IpNet]) -> String {
     let family = service_cidr.family();
     let table = family.table(NAME);
     let ip = family.word();
@@ -39,6 +39,9 @@ fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
         "{ip} daddr {service_cidr} {}reject\n    {ip} daddr @further reject",
         but_dns.unwrap_or_default()
     );
+    let admitted = admitted.iter().filter(|range| range.family() == family);
+    let admitted =
+        String::from_iter(admitted.map(|range| format!("{ip} saddr {range} accept\n    ")));
     let port_type = "inet_proto . inet_service";
     let port = "meta l4proto . th dport";
     let address_type = format!("{address} . {port_type}");
@@ -65,6 +68,13 @@ table {table} {{
     {destination} vmap @{ADDRESSES}
     {by_address}
     {ip} daddr != {loopback} fib daddr type local goto node-port
+  }}
+  chain neighbors {{
+    type filter hook prerouting priority -301;
+    {ip} daddr != {service_cidr} {ip} daddr != @further accept
+    iifname \"lo\" accept
+    {ip} saddr @pods accept
+    {admitted}counter drop
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat;
@@ -103,6 +113,8 @@ pub struct Ranges {
 #[derive(Debug)]
 pub struct Proxy {
     ranges: Ranges,
+    /// The networks outside the cluster that may connect to cluster IPs.
+    admitted: Vec<IpNet>,
     /// The last written rules; `None` if the kernel's state is unknown.
     applied: Option<Table>,
     /// The node for which the rules were built.
@@ -122,6 +134,7 @@ impl Proxy {
     pub fn new(ranges: Ranges) -> Self {
         Proxy {
             ranges,
+            admitted: Vec::new(),
             applied: None,
             here: NodeInfo::default(),
             changed: BTreeSet::new(),
@@ -129,6 +142,11 @@ impl Proxy {
             further: BTreeMap::new(),
             sees_listeners: None,
         }
+    }
+
+    /// Lets other machines connect to cluster IPs.
+    pub fn admitting(self, admitted: Vec<IpNet>) -> Self {
+        Proxy { admitted, ..self }
     }
 
     /// The IP family of this proxy's Services.
@@ -169,7 +187,7 @@ impl Proxy {
         let table = family.table(NAME);
         let mut script = String::new();
         let mut applied = applied.unwrap_or_else(|| {
-            script = base(self.ranges);
+            script = base(self.ranges, &self.admitted);
             Table::default()
         });
         let Change { script: chains, slots } = applied.update(wanted, &table);

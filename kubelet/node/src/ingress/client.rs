@@ -82,6 +82,8 @@ impl ProxyClient {
 pub struct RunningProxy {
     pub client: ProxyClient,
     pub open_ports: Vec<u16>,
+    /// Those of Ingresses.
+    pub sockets: Vec<Socket>,
     /// Why each port of Ingresses is not open.
     pub closed_ports: Vec<(Socket, String)>,
 }
@@ -93,9 +95,16 @@ impl RunningProxy {
         if let Some((socket, cause)) = closed {
             return RouteOutcome::PortClosed { cause: format!("port {}: {cause}", socket.port) };
         }
+        let sockets = self.sockets.iter().filter(|socket| socket.is_secure == test.is_secure);
+        let ports = Vec::from_iter(sockets.map(|socket| socket.port));
         let outcome = self.client.call(Request::Test(namespace.to_owned(), test), Vec::new()).await;
-        outcome.unwrap_or_else(|error| RouteOutcome::PortClosed {
+        let mut outcome = outcome.unwrap_or_else(|error| RouteOutcome::PortClosed {
             cause: format!("its process does not respond: {error}"),
-        })
+        });
+        if let RouteOutcome::Served { firewall, .. } = &mut outcome {
+            let unknown = |error| Some(format!("the host's firewall may block it: {error}"));
+            *firewall = super::firewall::problem(&ports).await.unwrap_or_else(unknown);
+        }
+        outcome
     }
 }

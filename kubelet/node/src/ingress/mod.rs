@@ -7,6 +7,7 @@
 mod certificates;
 mod client;
 mod failures;
+pub mod firewall;
 mod process;
 mod runner;
 

@@ -120,6 +120,7 @@ impl<'a> ProxyRunner<'a> {
         self.is_open().then(|| RunningProxy {
             client: self.supervisor.client.clone(),
             open_ports: self.supervisor.ports().into_iter().collect(),
+            sockets: self.settings.sockets(),
             closed_ports: self.closed_for_ingresses().cloned().collect(),
         })
     }

@@ -2,6 +2,8 @@
 //! the nftables rules; the other nodes' pod CIDRs determine the routes.
 
 mod check;
+mod entrances;
+pub mod machine_addresses;
 pub mod node_status;
 mod path_test;
 pub mod probes;
@@ -12,11 +14,12 @@ use crate::conditions::Conditions;
 use crate::pod_network::Pods;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use entrances::Entrances;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt};
 use probes::{Neighbor, Neighbors};
-use rkube_api::extensions::reachability;
+use rkube_api::extensions::{pod_network, reachability};
 use rkube_api::family::{Dual, OfFamily, pod_cidrs};
 use rkube_api::ingress::EXCLUDED;
 use rkube_api::object::typed::is_node_unreachable;
@@ -41,9 +44,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The flags of the pod network.
 #[derive(Clone, Debug, Args)]
 pub struct PodNetworkArgs {
-    /// Transport for pod traffic between nodes. auto uses direct routes to neighboring nodes where
-    /// they work and VXLAN otherwise; routes and vxlan use only that transport; wireguard encrypts
-    /// the traffic
+    /// Transport for pod traffic between nodes. auto uses WireGuard if either node has a public
+    /// address, direct routes to neighboring nodes where they work, and VXLAN otherwise; the others
+    /// use only that transport
     #[arg(
         long,
         env = "RKUBE_POD_NETWORK",
@@ -63,6 +66,12 @@ pub struct PodNetworkArgs {
         value_parser = clap::value_parser!(u32).range(576..=65535))]
     #[arg(help_heading = "Node network")]
     pub pod_mtu: Option<u32>,
+    /// IP addresses or CIDRs of machines outside the cluster that may reach pods and cluster IPs
+    /// through a route, comma-separated
+    #[arg(long, env = "RKUBE_POD_NETWORK_CLIENTS", value_name = "CIDR", value_delimiter = ',',
+        value_parser = rkube_api::ingress::nginx::range)]
+    #[arg(help_heading = "Node network")]
+    pub pod_network_clients: Vec<IpNet>,
 }
 
 /// The pod network's fixed configuration and output channels.
@@ -89,6 +98,8 @@ pub struct NodeNetwork {
     pub neighbors: watch::Sender<Neighbors>,
     /// Publishes this Node's stored report of unreachable nodes.
     pub reported: watch::Sender<String>,
+    /// Publishes this Node's stored addresses of its machine.
+    pub stored_addresses: watch::Sender<Option<String>>,
     pub conditions: Conditions,
     /// Publishes the address that another agent has written to this Node.
     pub rivals: watch::Sender<Option<IpAddr>>,
@@ -147,6 +158,9 @@ struct State {
     has_links: bool,
     /// The addresses from which the nftables table accepts VXLAN.
     tunnel_senders: Option<BTreeSet<IpAddr>>,
+    /// The nodes that keep a new one from choosing WireGuard.
+    unencrypted: BTreeSet<String>,
+    entrances: Entrances,
     routes: Routes,
 }
 
@@ -186,6 +200,8 @@ impl NodeNetwork {
                     // The cluster may have been restored to an earlier state.
                     state.has_own_address = false;
                     state.ring.retain(|name, _| skipped.contains("", name));
+                    state.unencrypted.retain(|name| skipped.contains("", name));
+                    state.entrances.retain(|name| skipped.contains("", name));
                     items.iter().for_each(|node| self.learn(node, &mut state));
                 }
                 Some(Event::Applied(node)) => self.learn(&node, &mut state),
@@ -193,6 +209,8 @@ impl NodeNetwork {
                     state.peers.remove(&node.name_any());
                     state.probeable.remove(&node.name_any());
                     state.ring.remove(&node.name_any());
+                    state.unencrypted.remove(&node.name_any());
+                    state.entrances.retain(|name| name != node.name_any());
                 }
                 Some(Event::Undecodable(_)) => continue,
                 Some(Event::Failed(error)) => {
@@ -230,7 +248,16 @@ impl NodeNetwork {
         } else {
             state.ring.remove(&name);
         }
+        if node_status::prevents_encryption(node) {
+            state.unencrypted.insert(name.clone());
+        } else {
+            state.unencrypted.remove(&name);
+        }
+        state.entrances.learn(node);
         if name == self.name {
+            let addresses = node.annotations().get(pod_network::MACHINE_ADDRESSES);
+            let addresses = Some(addresses.cloned().unwrap_or_default());
+            self.stored_addresses.send_if_modified(|old| std::mem::replace(old, addresses) != *old);
             state.announced = node_status::announced(node);
             state.announced_mtu = node_status::announced_pod_mtu(node);
             self.conditions.observe(node);
@@ -261,6 +288,11 @@ impl NodeNetwork {
 
     async fn apply(&self, client: &Client, state: &mut State) -> Result<()> {
         let Some(me) = state.peers.get(&self.name) else { return Ok(()) };
+        let is_new = state.announced.is_none() && self.args.pod_network == Mode::Auto;
+        if is_new && state.unencrypted.is_empty() && self.ips.iter().any(pod_network::is_public) {
+            node_status::announce_encryption(client, &self.name).await?;
+            state.announced = Some(pod_network::AUTO_WIREGUARD.into());
+        }
         let proxies = Vec::from_iter(
             state.peers.values().flat_map(|p| p.pod_cidrs.iter().map(links::gateway)),
         );
@@ -278,12 +310,14 @@ impl NodeNetwork {
         if !state.has_links || state.configured != wanted {
             links::set_up(local.pod_cidrs).await.context("failed to set up pod interfaces")?;
             state.has_links = true;
+            state.entrances.tunnel = None;
         }
         if state.configured != wanted {
             self.set_up(local.pod_cidrs, mtu, state.are_rules_foreign).await?;
             state.configured = wanted;
             state.are_rules_foreign = false;
             state.tunnel_senders = None;
+            state.entrances.rules = None;
             self.pods.set_ranges(local.pod_cidrs);
             self.own_range
                 .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
@@ -296,6 +330,9 @@ impl NodeNetwork {
             command::nft(&rules).await.context("failed to restrict VXLAN to the nodes")?;
             state.tunnel_senders = Some(senders);
         }
+        let senders = state.entrances.senders(&local, &others, &self.args.pod_network_clients);
+        let tunnel = state.entrances.wanted_tunnel(&local, self.cluster_cidr, mtu);
+        state.entrances.write_rules(&senders, tunnel.as_ref(), self.cluster_cidr).await?;
         state
             .routes
             .sync(&local, &others)
@@ -316,7 +353,7 @@ impl NodeNetwork {
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
         match paths.encryption_error {
             Some(message) => bail!(message),
-            None => Ok(()),
+            None => state.entrances.sync_tunnel(tunnel).await,
         }
     }
 
@@ -379,6 +416,7 @@ impl NodeNetwork {
             let mut all = Vec::from_iter(self.cluster_cidr.iter().map(Allow::Through));
             all.push(Allow::To(cluster_dns));
             all.extend(self.cluster_cidr.families().iter().map(Allow::ByService));
+            all.push(Allow::Clients(self.cluster_cidr.primary().family()));
             all.extend(own.into_iter().flat_map(Dual::iter).map(links::own_address).map(Allow::To));
             tokio::select! {
                 never = firewall::keep(firewall::NODE_MARK, &all) => never,
@@ -457,10 +495,8 @@ fn here(node: &Node, cluster_cidr: Dual<IpNet>) -> NodeInfo {
 }
 
 fn peer(node: &Node) -> Option<Peer> {
-    let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let internal = addresses.iter().filter(|a| a.type_ == "InternalIP");
     Some(Peer {
-        node_ips: Dual::first_of(internal.filter_map(|a| a.address.parse().ok()))?,
+        node_ips: Dual::first_of(pod_network::internal_ips(node))?,
         pod_cidrs: pod_cidrs(node)?,
         mode: node_status::mode(Mode::Auto, node_status::announced(node).as_deref()),
         wireguard: node_status::wireguard(node),

@@ -3,13 +3,13 @@
 use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
+use rkube_api::extensions::pod_network::{AUTO_VXLAN, AUTO_WIREGUARD, lacks_encryption};
 use rkube_api::extensions::reachability::POD_NETWORK;
 use rkube_api::object::typed::is_node_ready;
+use rkube_api::release::{Machine, Release};
 use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
 
-/// The value of [`POD_NETWORK`] after an automatic fallback to VXLAN.
-const FALLBACK: &str = "auto/vxlan";
 /// The Node annotation for the node's WireGuard key and endpoint.
 const WIREGUARD_ANNOTATION: &str = "rkube.dev/wireguard";
 /// The Node annotation for the MTU of the node's new pods.
@@ -29,7 +29,8 @@ pub fn wireguard(node: &Node) -> Option<WireguardEnd> {
 /// known.
 pub fn mode(chosen: Mode, announced: Option<&str>) -> Mode {
     match (chosen, announced) {
-        (Mode::Auto, Some(FALLBACK)) => Mode::Vxlan,
+        (Mode::Auto, Some(AUTO_VXLAN)) => Mode::Vxlan,
+        (Mode::Auto, Some(AUTO_WIREGUARD)) => Mode::Wireguard,
         (Mode::Auto, Some(word)) => word.parse().unwrap_or_default(),
         (chosen, _) => chosen,
     }
@@ -65,15 +66,27 @@ pub async fn announce(
     announced: Option<&str>,
 ) -> kube::Result<()> {
     let wanted = match (chosen, announced) {
-        (Mode::Auto, Some(FALLBACK)) => FALLBACK,
+        (Mode::Auto, Some(kept @ (AUTO_VXLAN | AUTO_WIREGUARD))) => kept,
         (chosen, _) => chosen.word(),
     };
     if announced == Some(wanted) { Ok(()) } else { set_mode(client, node, wanted).await }
 }
 
+/// Whether a node shows that its cluster is older than automatic encryption, and so may lack the tools and the open port.
+pub fn prevents_encryption(node: &Node) -> bool {
+    let is_outdated =
+        announced(node).is_some() && Machine::from(node).release < Some(Release::V0_4);
+    lacks_encryption(node) || is_outdated
+}
+
+/// Publishes that this node has chosen WireGuard.
+pub async fn announce_encryption(client: &Client, node: &str) -> kube::Result<()> {
+    set_mode(client, node, AUTO_WIREGUARD).await
+}
+
 /// Publishes that this node is reachable only over VXLAN.
 pub async fn announce_fallback(client: &Client, node: &str) -> kube::Result<()> {
-    set_mode(client, node, FALLBACK).await
+    set_mode(client, node, AUTO_VXLAN).await
 }
 
 /// Undoes [`announce_fallback`].
@@ -101,8 +114,8 @@ mod tests {
 
     #[test]
     fn configured_mode_overrides_the_fallback() {
-        assert_eq!(mode(Mode::Auto, Some(FALLBACK)), Mode::Vxlan);
-        assert_eq!(mode(Mode::Routes, Some(FALLBACK)), Mode::Routes);
+        assert_eq!(mode(Mode::Auto, Some(AUTO_VXLAN)), Mode::Vxlan);
+        assert_eq!(mode(Mode::Routes, Some(AUTO_VXLAN)), Mode::Routes);
         assert_eq!(mode(Mode::Auto, Some("routes")), Mode::Routes);
         assert_eq!(mode(Mode::Auto, Some("a later version's")), Mode::Auto);
         assert_eq!(mode(Mode::Auto, None), Mode::Auto);

@@ -51,6 +51,7 @@ pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagno
         diagnosis.findings.extend(ingress_secrets::credentials(cluster, object, &ingress));
         diagnosis.findings.extend(unserved_paths(object, &ingress, &neighbors));
         diagnosis.findings.extend(hosts_of_balancer(cluster, object, &ingress));
+        diagnosis.findings.extend(crate::rules::node::firewalled_proxies(cluster));
     } else {
         class(cluster, object, &ingress, &mut diagnosis);
     }

@@ -159,7 +159,7 @@ impl Restore<'_> {
             joiner.flags.extend(flags);
         }
 
-        let staged = join::prepare(joiners, packages, site.as_ref()).await?;
+        let staged = join::prepare(login, joiners, packages, site.as_ref()).await?;
         for (joiner, _) in &staged {
             machines::drop_former_backup_settings(&joiner.machine).await?;
         }
