@@ -1,6 +1,7 @@
 //! `rkube snapshot`: saves the cluster state to a file, and restores a new cluster from one.
 
 use crate::args::{SnapshotCommand, SnapshotRestoreArgs, SnapshotSaveArgs};
+use crate::backup::access::{self, Access};
 use crate::backup::jobs;
 use crate::client;
 use anyhow::{Context, Result, bail, ensure};
@@ -84,6 +85,8 @@ pub struct Source<'a> {
     pub extract: Extract<'a>,
     /// The lost cluster's keys, if they were saved.
     pub keys: Option<&'a SharedKeys>,
+    /// Who had access to the lost cluster in the end, if that is known.
+    pub access: Option<&'a Access>,
     /// Changes the objects before the cluster is created, and after its unfinished work is held.
     pub edit: &'a mut dyn FnMut(&mut Restoration, &mut Changes) -> Result<()>,
 }
@@ -111,6 +114,7 @@ fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
     let source = Source {
         extract: &|out| Ok(snapshot_file::extract(&args.file, out)?),
         keys: None,
+        access: None,
         edit: &mut |_, _| Ok(()),
     };
     print!("{}", restore_from(source, &args.data.data_dir, args.encryption_key_file.clone())?);
@@ -234,6 +238,7 @@ impl Staged {
         }
         let held = jobs::hold(&mut restoration, Timestamp::now())?;
         let mut changes = Changes { held, omissions: Vec::new() };
+        access::apply(&mut restoration, source.access, &mut changes)?;
         (source.edit)(&mut restoration, &mut changes)?;
         let identity =
             restoration.create(&self.0, config).context("failed to restore the snapshot")?;

@@ -27,6 +27,7 @@ pub mod meta;
 pub mod object;
 pub mod patch;
 pub mod percent;
+pub mod pod_security;
 pub mod quota;
 pub mod registry;
 pub mod release;

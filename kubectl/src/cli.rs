@@ -155,6 +155,9 @@ pub enum Verb {
     /// Create, list and revoke kubeconfigs for people and CI jobs
     #[command(subcommand, after_help = examples::USER)]
     User(cmd::user::UserCommand),
+    /// Let other namespaces use a host or a network of yours
+    #[command(after_help = examples::ADMIT)]
+    Admit(cmd::admit::AdmitArgs),
     /// Send lasting findings of `why` to a webhook, Slack or ntfy
     #[command(subcommand, after_help = examples::NOTIFY)]
     Notify(cmd::notify::NotifyCommand),

@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::egress::Egress;
 use crate::eviction::preemption::RunningBuild;
+use crate::images::sharing::Viewer;
 use crate::pod::execution::build_sandbox;
 use crate::tenants::BuildPod;
 use anyhow::{Context as _, Result, anyhow};
@@ -30,6 +31,7 @@ pub struct BuildNode {
     template: Pod,
     /// The pod in which all commands of a tenant run instead.
     tenant_pod: Option<BuildPod>,
+    viewer: Viewer,
     policy: PullPolicy,
     credentials: BTreeMap<String, Credentials>,
     running: RunningBuild,
@@ -41,12 +43,14 @@ impl BuildNode {
     pub fn new(
         context: Arc<Context>,
         request: &BuildRequest,
+        viewer: Viewer,
         tenant_pod: Option<BuildPod>,
     ) -> Result<Self> {
         Ok(Self {
             running: context.builds.running.register(),
             context,
             tenant_pod,
+            viewer,
             template: build_sandbox::template(&request.extra_hosts)?,
             policy: if request.pull { PullPolicy::Always } else { PullPolicy::Missing },
             credentials: request.credentials.clone(),
@@ -67,8 +71,8 @@ impl BuildNode {
 impl Node for BuildNode {
     async fn resolve(&self, reference: &str) -> Result<PlatformImage> {
         let auth = Vec::from_iter(self.auth(reference));
-        let namespace = self.tenant_pod.as_ref().map(|pod| pod.tenant.namespace.as_str());
-        let resolved = self.context.images.resolve(namespace, reference, self.policy, auth).await?;
+        let resolved =
+            self.context.images.resolve(&self.viewer, reference, self.policy, auth).await?;
         resolved
             .map(|resolved| resolved.image)
             .with_context(|| format!("the node lacks the image {reference}"))

@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::egress::Egress;
+use crate::images::sharing::Viewer;
 use crate::pod::spec::labels::POD_UID;
 use crate::pod::spec::security::must_be_non_root;
 use anyhow::{Context as _, Result, ensure};
@@ -25,6 +26,12 @@ const MAX_REMEMBERED_BUILDS: usize = 256;
 pub struct Tenant {
     pub namespace: String,
     pub uid: String,
+}
+
+impl Tenant {
+    pub fn viewer(&self) -> Viewer {
+        Viewer::Tenant(self.namespace.clone())
+    }
 }
 
 #[derive(Default)]

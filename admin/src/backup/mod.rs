@@ -1,6 +1,7 @@
 //! Backups: a snapshot and the cluster's keys in one encrypted file, created by `rkube backup` or on a schedule. The
 //! cluster's [`images`] are stored beside it.
 
+pub(crate) mod access;
 mod archive;
 mod create;
 mod identity;

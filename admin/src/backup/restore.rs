@@ -1,5 +1,6 @@
 //! The commands that read a backup: `describe`, `restore` and `restore-images`.
 
+use super::access::Access;
 use super::archive::{DecryptedBackup, Passphrase};
 use super::identity::Origin;
 use super::images::{self, ImageStore};
@@ -102,6 +103,11 @@ pub async fn objects(args: BackupRestoreArgs) -> Result<()> {
     let opened = Opened::new(&args.file).await?;
     opened.check_choice(&args).await?;
     let Opened { location, passphrase, backup, description, .. } = opened;
+    let access = Access::load(&location, &description.cluster).await;
+    let access = access.unwrap_or_else(|error| {
+        eprintln!("warning: {error:#}");
+        None
+    });
     let mut new_machines = None;
     if args.rehearse || args.machines.is_some() {
         let repositories = Repositories::find(&location, passphrase.volume_key()).await?;
@@ -122,6 +128,7 @@ pub async fn objects(args: BackupRestoreArgs) -> Result<()> {
     let source = snapshot::Source {
         extract: &|out| backup.extract(out),
         keys: Some(&backup.head.keys),
+        access: access.as_ref(),
         edit: &mut edit,
     };
     let restored = snapshot::restore_from(source, &args.data.data_dir, args.encryption_key_file)?;

@@ -1,6 +1,7 @@
 //! A member's scheduled backups. The next due time is derived from the existing backups, so the schedule survives
 //! restarts.
 
+use super::access;
 use super::archive::{Head, Passphrase};
 use super::create;
 use super::images::{self, ImageStore, Saving, Verification};
@@ -19,6 +20,7 @@ use rkube_apiserver::{ApiServer, HexId};
 use rkube_wire::backups::Status;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The retry delay after a failure, and the longest sleep between checks of the wall clock, which may jump.
 pub const MINUTE: Duration = Duration::from_secs(60);
@@ -32,6 +34,7 @@ pub struct Scheduled {
     verify_interval: Duration,
     /// The creation time of the newest backup.
     newest: Gauge,
+    backed_up: Notify,
 }
 
 impl Scheduled {
@@ -50,6 +53,7 @@ impl Scheduled {
             keep: args.backup_keep.get(),
             verify_interval: args.backup_verify_interval,
             newest: Gauge::default(),
+            backed_up: Notify::new(),
         }))
     }
 
@@ -87,7 +91,12 @@ impl Scheduled {
                 }
             }
         };
-        server.diagnostics().tasks().supervise("backups", work).await;
+        let publish_access = || access::publish(&client, &self.ownership, &self.backed_up);
+        let tasks = server.diagnostics().tasks();
+        tokio::join!(
+            tasks.supervise("backups", work),
+            tasks.supervise("backup-access", publish_access)
+        );
     }
 
     fn directory(&self) -> Option<String> {
@@ -155,6 +164,7 @@ impl Scheduled {
         let name = Name::new(now, &cluster, &creator).to_string();
         let head = Head::new(server.pki().shared_keys(), &server.config().data_dir);
         create::backup(client, head, Arc::clone(&self.passphrase), self.location(), &name).await?;
+        self.backed_up.notify_one();
         tracing::info!("backed up to {}/{name}", self.location());
         verification.add(newest.map_or(now, |newest| newest.created)..now);
         for name in surplus(self.location().backups().await?, &creator, now, self.keep) {

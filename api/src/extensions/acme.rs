@@ -15,6 +15,11 @@ pub const DNS_CREDENTIALS: (&str, &str) = ("kube-system", "acme-dns");
 pub const HOSTS: (&str, &str) = ("kube-system", "rkube-acme-hosts");
 /// On an Ingress or a Gateway: `"true"` requests certificates, and `"false"` overrides cert-manager's annotations.
 pub const REQUEST: &str = "rkube.dev/acme";
+/// cert-manager's annotations that name an issuer. They request certificates while cert-manager is not installed.
+pub const CERT_MANAGER_ISSUERS: [&str; 2] =
+    ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
+/// The same, with the value `"true"`, for its default issuer.
+pub const TLS_ACME: &str = "kubernetes.io/tls-acme";
 /// On an Ingress or a Gateway: its [`Statuses`] in JSON. Users can edit it, so no decision depends on it.
 pub const STATUS: &str = "rkube.dev/certificates.v1";
 /// The reason of the event about a [`Problem`].
@@ -28,6 +33,16 @@ pub const DNS_PORT: u16 = 53;
 /// Whether `host` is `domain` or a name below it.
 pub fn is_within(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// Whether an object requests certificates, from rkube or from cert-manager.
+pub fn may_request(object: &Value) -> bool {
+    let annotations = &object["metadata"]["annotations"];
+    let names_issuer = CERT_MANAGER_ISSUERS.iter().any(|key| annotations[key].is_string());
+    match annotations[REQUEST].as_str() {
+        Some(request) => request != "false",
+        None => names_issuer || annotations[TLS_ACME] == "true",
+    }
 }
 
 /// The key of a host in [`HOSTS`]. No key can have `*`, and no host `_`.
@@ -60,6 +75,9 @@ pub struct Settings {
     pub issuers: Vec<String>,
     /// The domains whose hosts are validated through DNS-01 challenges.
     pub dns_domains: Vec<String>,
+    /// The namespaces whose own users may request such certificates, each with a domain.
+    #[serde(skip)]
+    pub dns_namespaces: Vec<(String, String)>,
     /// The resolver that finds their zones, in place of the leader's own.
     pub dns_resolver: Option<SocketAddr>,
 }
@@ -73,6 +91,12 @@ impl Settings {
     /// Whether a host is validated through DNS, and not through HTTP.
     pub fn uses_dns(&self, host: &str) -> bool {
         self.dns_domains.iter().any(|domain| is_within(host, domain))
+    }
+
+    pub fn admits_to_dns(&self, namespace: &str, host: &str) -> bool {
+        self.dns_namespaces
+            .iter()
+            .any(|(listed, domain)| listed == namespace && is_within(host, domain))
     }
 
     /// Reads the data of the ConfigMap [`SETTINGS`].
@@ -103,6 +127,16 @@ impl Settings {
                 "domains" => settings.domains = Some(words.collect()),
                 "issuers" => settings.issuers = words.collect(),
                 "dns-domains" => settings.dns_domains = words.collect(),
+                "dns-namespaces" => {
+                    for word in words {
+                        let Some((namespace, domain)) = word.split_once('=') else {
+                            return invalid("has dns-namespaces that are not NAMESPACE=DOMAIN");
+                        };
+                        settings
+                            .dns_namespaces
+                            .push((namespace.into(), domain.trim_start_matches("*.").into()));
+                    }
+                }
                 "dns-resolver" if name_server(value).is_some() => {
                     settings.dns_resolver = name_server(value)
                 }
@@ -221,6 +255,7 @@ mod tests {
             ("directory", "http://ca"),
             ("ca", "ca.pem"),
             ("dns-resolver", "dns.example"),
+            ("dns-namespaces", "shop"),
         ] {
             assert!(read(key, value).unwrap_err().message.contains(key));
         }

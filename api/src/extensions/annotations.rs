@@ -104,6 +104,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/denial.v1",              "Event",                                   &[ApiServer],         Status),
     row("rkube.dev/values-not-retained",    "Secret from the history",                 &[ApiServer],         Setting),
     row("rkube.dev/token-sha256",           "Secret",                                  &[Rkubectl],          Setting),
+    row("rkube.dev/suspended",              "Secret",                                  &[Rkubectl],          Setting),
     row("rkube.dev/expires",                "Secret",                                  &[Rkubectl],          Setting),
     // Docker's behavior
     row("container.rkube.dev/*",            "Pod, workload",                           &[User, Rkubectl],    Setting),
@@ -125,6 +126,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("compose.rkube.dev/requested",      "PersistentVolumeClaim",                   &[Rkubectl],          Setting),
     row("compose.rkube.dev/superseded",     "PersistentVolumeClaim",                   &[Rkubectl],          Setting),
     row("compose.rkube.dev/released-spec",  "Service",                                 &[Rkubectl],          Setting),
+    row("compose.rkube.dev/host-binding",   "NetworkPolicy",                           &[Rkubectl],          Setting),
     row("compose.rkube.dev/url",            "Ingress, Secret",                         &[Rkubectl],          Setting),
 ];
 

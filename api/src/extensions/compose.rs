@@ -2,6 +2,12 @@
 
 use serde_json::Value;
 
+/// On a pod: the prefix of a label for each of its networks that other projects can join.
+pub const SHARED_NETWORK: &str = "shared-network.compose.rkube.dev/";
+
+/// An annotation on an Ingress and on the Secret with its users: the URL that it serves.
+pub const URL: &str = "compose.rkube.dev/url";
+
 /// On every object: the project's name, as a label value.
 pub const PROJECT: &str = "compose.rkube.dev/project";
 

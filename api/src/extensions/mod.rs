@@ -13,6 +13,8 @@ pub mod file_sync;
 pub mod images;
 pub mod kept;
 pub mod linked_paths;
+pub mod names;
+pub mod ownership;
 pub mod pod_network;
 pub mod provisioning;
 pub mod reachability;

@@ -7,6 +7,8 @@
 //! | --- | --- |
 //! | `GET /nodes` | Lists the nodes, with only the fields by which a client chooses one for a build or a port. |
 //! | `GET`, `PUT /catalog` | Reads or replaces the namespace's [`Catalog`](super::images::Catalog), as a ConfigMap. |
+//! | `GET /projects/PROJECT/networks/NAME` | Returns the [status of a shared network](super::ownership::NetworkStatus). |
+//! | `POST /logins` | Encrypts registry logins for a pull Secret. It requires only the permission to `create` `secrets`. |
 //! | `POST /directory-class` | Creates the [class of Compose's volumes](super::docker::directory_class). |
 //! | `/nodes/NODE/build/…`, `/nodes/NODE/images/…` | The agent's routes, on the namespace's cache and images. |
 //! | `POST /nodes/NODE/pods/POD/build`, `…/images/push` | Builds or pushes in a [build pod](BUILD_LABEL), and deletes it. |

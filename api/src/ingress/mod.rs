@@ -8,6 +8,7 @@ pub mod identity;
 pub mod nginx;
 mod path;
 mod pattern;
+pub mod redirect;
 
 pub use annotations::Annotations;
 pub(crate) use path::{below, percent_decoded};

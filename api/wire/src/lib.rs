@@ -4,6 +4,7 @@ pub mod backups;
 pub mod diagnostics;
 pub mod diff;
 pub mod history;
+pub mod logins;
 pub mod machine;
 pub mod node_conditions;
 pub mod notifications;

@@ -11,6 +11,8 @@ pub const SECRET_TYPE: &str = "rkube.dev/user.v1";
 pub const LABEL: &str = "rkube.dev/user";
 /// A token is `rkube-user.NAME.SECRET`.
 pub const TOKEN_PREFIX: &str = "rkube-user.";
+/// On a user's Secret after a restore: the token may have been revoked since the backup, and is not accepted.
+pub const SUSPENDED: &str = "rkube.dev/suspended";
 const SECRET_PREFIX: &str = "rkube-user-";
 const DIGEST: &str = "rkube.dev/token-sha256";
 const EXPIRES: &str = "rkube.dev/expires";
@@ -42,6 +44,15 @@ impl User {
         let is_valid = secret["type"] == SECRET_TYPE && check_name(&user.name).is_ok();
         (is_valid && !is_terminating(secret)).then_some(user)
     }
+}
+
+pub fn is_suspended(secret: &Value) -> bool {
+    secret["metadata"]["annotations"][SUSPENDED].is_string()
+}
+
+/// Whether a subject of a role binding is this user.
+pub fn is_subject(subject: &Value, user: &str) -> bool {
+    subject["kind"] == "User" && subject["name"] == user
 }
 
 pub fn secret_name(user: &str) -> String {

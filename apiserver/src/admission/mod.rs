@@ -10,12 +10,15 @@ mod certificates;
 mod chain;
 mod claim_status;
 mod classes;
+mod dns_challenges;
 mod foreign_settings;
+mod https_redirect;
 mod ingress_annotations;
 mod lifecycle;
 mod limits;
 mod namespace_locks;
 mod nodes;
+pub mod ownership;
 mod plugin_context;
 mod pod_resize;
 mod pod_security;
@@ -146,7 +149,10 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(resize::PersistentVolumeClaimResize),
         Box::new(classes::RuntimeClass),
         Box::new(classes::DefaultIngressClass),
+        Box::new(https_redirect::DefaultHttpsRedirect),
         Box::new(ingress_annotations::IngressAnnotations),
+        Box::new(ownership::NameOwnership),
+        Box::new(dns_challenges::DnsChallenges),
         Box::new(foreign_settings::ForeignSettings),
         Box::new(admin_access::DeviceAdminAccess),
         Box::new(shared_images::SharedImages),

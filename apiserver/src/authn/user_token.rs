@@ -4,7 +4,7 @@ use crate::identity::Identity;
 use crate::storage::Storage;
 use jiff::Timestamp;
 use rkube_store::{Key, Scope, View};
-use rkube_wire::users::{NAMESPACE, User, digest, name_in, secret_name};
+use rkube_wire::users::{NAMESPACE, User, digest, is_suspended, name_in, secret_name};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -26,7 +26,8 @@ impl Credential {
     /// `None` if the credential is not valid.
     fn time_left(&self, view: &View) -> Option<Duration> {
         let secret = view.get(&Key::new("secrets", NAMESPACE, &secret_name(&self.0)))?;
-        let user = User::of(&serde_json::from_slice(&secret.json()).ok()?)?;
+        let secret = serde_json::from_slice(&secret.json()).ok()?;
+        let user = User::of(&secret).filter(|_| !is_suspended(&secret))?;
         let left = user.expires.duration_since(Timestamp::now());
         (user.digest == self.1 && left.is_positive()).then(|| left.unsigned_abs())
     }

@@ -9,6 +9,7 @@ pub mod rbac;
 
 pub use attributes::Attributes;
 pub use authorizer::Authorizer;
+use rkube_api::extensions::docker::LOCALHOST_PORTS;
 
 use crate::identity::{Identity, MASTERS};
 use crate::storage::graph::NodeGraph;
@@ -20,13 +21,14 @@ use rkube_api::selector::FieldSelector;
 use rkube_api::{ApiError, Reason};
 
 /// The ConfigMaps that every node may read, as namespace and name. They configure cluster DNS and the load balancer
-/// addresses, and list the shared images and the ACME challenges.
-const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 5] = [
+/// addresses, and list the shared images, the ACME challenges and the ports of `rkube up`.
+const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 6] = [
     ("kube-system", "kube-dns"),
     coredns::CONFIG_MAP,
     balancer::SETTINGS,
     images::CONFIG_MAP,
     acme::HOSTS,
+    LOCALHOST_PORTS,
 ];
 
 /// Authorizes a request and returns the reason for allowing it, which may be empty.
@@ -174,6 +176,11 @@ fn referenced(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Re
     }
     let are_settings = NODE_READABLE_CONFIG_MAPS.contains(&(request.namespace, request.name));
     if request.resource == "configmaps" && (request.name == ROOT_CA || are_settings) {
+        return Ok(());
+    }
+    if request.resource == "secrets"
+        && (request.namespace, request.name) == rkube_wire::logins::KEY_SECRET
+    {
         return Ok(());
     }
     if graph.is_referenced(node, request.resource, request.namespace, request.name) {

@@ -26,7 +26,7 @@ pub struct Checked {
 pub fn check(project: &mut Project, files: &dyn Files) -> Result<Checked, Rejections> {
     loop {
         let report = Report::new(project);
-        let model = model(project, &report);
+        let model = model(project, &Inputs::default(), &report);
         let unread = report.unread_paths();
         if unread.is_empty() {
             if let Some(model) = &model {
@@ -58,7 +58,11 @@ fn placeholders(model: &Model) -> Inputs {
 }
 
 /// The typed model of a project, whose keys are checked on the way. `None` if a value has the wrong type.
-pub(crate) fn model<'a>(project: &Project, report: &'a Report<'a>) -> Option<Model> {
+pub(crate) fn model<'a>(
+    project: &Project,
+    inputs: &Inputs,
+    report: &'a Report<'a>,
+) -> Option<Model> {
     let root = report.root();
     keys::check(&project.model, &root);
     let mut model = Model::deserialize(&project.model)
@@ -69,6 +73,10 @@ pub(crate) fn model<'a>(project: &Project, report: &'a Report<'a>) -> Option<Mod
     model.inactive.extend(
         inactive.filter_map(|(name, s)| Some((name.clone(), Service::deserialize(s).ok()?))),
     );
+    for network in model.networks.values_mut() {
+        network.inherited =
+            inputs.network_restrictions.get(&network.name).copied().unwrap_or_default();
+    }
     crate::network_options::bind_ports(&mut model);
     routes::read(&mut model, project.is_enabled(routes::PROXY_LABELS), &root);
     for (name, service) in &model.services {

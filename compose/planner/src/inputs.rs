@@ -3,6 +3,7 @@
 use crate::model::Protocol;
 use crate::{PathGroup, PublishedPort};
 use rkube_api::extensions::docker::FileOwner;
+use rkube_api::extensions::ownership::Restrictions;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,8 @@ pub struct Inputs {
     /// By the address of a published port, the [`NODE_LABEL`](crate::NODE_LABEL) of the nodes that have it. Any other address
     /// counts as one of the client's machine.
     pub nodes_by_address: BTreeMap<IpAddr, BTreeSet<String>>,
+    /// By the name of a shared network, what other projects have declared for it.
+    pub network_restrictions: BTreeMap<String, Restrictions>,
     /// The node that has the paths of each group.
     pub path_nodes: BTreeMap<PathGroup, String>,
     /// By the name of a volume, the existing claim that holds it under another name than the plan would choose.

@@ -8,7 +8,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use rkube_api::extensions::compose::{
-    ANONYMOUS, BIND, DANGLING, NAME, NAMED, PROJECT, RECORD, REPLICA, SERVICE, UPLOAD, VOLUME,
+    ANONYMOUS, BIND, DANGLING, NAME, NAMED, PROJECT, RECORD, REPLICA, SERVICE, SHARED_NETWORK,
+    UPLOAD, URL, VOLUME,
 };
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
@@ -19,8 +20,6 @@ pub const RUN: &str = "compose.rkube.dev/run";
 
 /// On a pod: the prefix of a label for each of its networks that only its project can join.
 pub const NETWORK: &str = "network.compose.rkube.dev/";
-/// The same for networks that other projects can join.
-pub(crate) const SHARED_NETWORK: &str = "shared-network.compose.rkube.dev/";
 
 /// On a pod that the paths of its node do not tie to that node, because of `x-rkube.any_node`.
 pub const ANY_NODE: &str = "compose.rkube.dev/any-node";
@@ -32,9 +31,6 @@ pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
 pub(crate) const VOLUME_GROUP: &str = "compose.rkube.dev/volume-group";
 /// An annotation of a claim: which of `class` and `size` its volume's `x-rkube` determines.
 pub const REQUESTED: &str = "compose.rkube.dev/requested";
-
-/// An annotation on an Ingress and on the Secret with its users: the URL that it serves.
-pub const URL: &str = "compose.rkube.dev/url";
 
 /// What stands for the `*` of a wildcard, or for the rest of a path, in the requests that test a route.
 pub const ANY_LABEL: &str = "any-host";

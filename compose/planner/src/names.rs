@@ -1,30 +1,15 @@
 //! Names of objects. Compose allows capitals, underscores and dots; Kubernetes does not.
 
-use sha2::{Digest, Sha256};
+pub(crate) use rkube_api::extensions::names::{MAX_NAME_LEN, digest, shortened, suffixed};
+pub use rkube_api::extensions::names::{hashed, label_value};
+
+use rkube_api::extensions::names::sanitize;
 use std::collections::BTreeMap;
-
-/// The maximum length of a DNS label, and of a label's value.
-const MAX_LABEL_LEN: usize = 63;
-
-/// The maximum length of a service's object name, which leaves space for the suffixes of its pods and other objects.
-pub(crate) const MAX_NAME_LEN: usize = 48;
-
-/// The number of hexadecimal digits that tell similar names apart.
-const SUFFIX_DIGITS: usize = 6;
 
 /// The namespace of a project. A name that Kubernetes rejects or reserves gets a suffix, so no two projects share one.
 pub fn namespace(project: &str) -> String {
     let is_reserved = project == "default" || project.starts_with("kube-");
     if is_reserved { hashed(project) } else { label_value(project) }
-}
-
-/// `name` if it is a DNS label, and otherwise a similar one that no other name maps to.
-pub fn label_value(name: &str) -> String {
-    if (1..=MAX_LABEL_LEN).contains(&name.len()) && sanitize(name) == name {
-        name.into()
-    } else {
-        hashed(name)
-    }
 }
 
 /// The name of a claim, Secret or ConfigMap that the user creates for an `external` definition.
@@ -51,40 +36,6 @@ pub fn bind_origin(path: &str) -> String {
 /// Whether a Secret or ConfigMap can have this key.
 pub(crate) fn is_data_key(key: &str) -> bool {
     rkube_api::extensions::docker::is_host_name(key) && key != "." && !key.starts_with("..")
-}
-
-/// Lowercase letters and digits, with a hyphen for everything else between them.
-fn sanitize(name: &str) -> String {
-    let words = name.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-    let joined = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
-    joined.trim_matches('-').to_ascii_lowercase()
-}
-
-/// A DNS label that starts with a letter and has at most `max_len` bytes.
-pub(crate) fn shortened(name: &str, max_len: usize) -> String {
-    let mut name = sanitize(name);
-    if !name.starts_with(|c: char| c.is_ascii_lowercase()) {
-        name.insert_str(0, "x-");
-    }
-    name.truncate(max_len);
-    name.trim_end_matches('-').to_owned()
-}
-
-/// The first `digits` hexadecimal digits of a SHA-256 hash.
-pub(crate) fn digest(bytes: impl AsRef<[u8]>, digits: usize) -> String {
-    let mut text = rkube_api::hex(&Sha256::digest(bytes));
-    text.truncate(digits);
-    text
-}
-
-/// A readable name that is unique to `name`.
-pub fn hashed(name: &str) -> String {
-    suffixed(name, &digest(name, SUFFIX_DIGITS))
-}
-
-/// A readable name that ends in `suffix`.
-pub(crate) fn suffixed(name: &str, suffix: &str) -> String {
-    format!("{}-{suffix}", shortened(name, MAX_NAME_LEN.saturating_sub(suffix.len() + 1)))
 }
 
 /// The name of the Service for a workload's published ports.
@@ -119,7 +70,7 @@ mod tests {
         assert_ne!(namespace("kube-system"), "kube-system");
         assert_ne!(namespace("default"), "default");
         let long = "a".repeat(70);
-        assert!(namespace(&long).len() <= MAX_LABEL_LEN);
+        assert!(namespace(&long).len() <= 63);
         assert_ne!(namespace(&long), namespace(&format!("{long}b")));
     }
 

@@ -8,6 +8,7 @@ use crate::{labels, names, network_options};
 use rkube_api::extensions::docker::{
     self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames,
 };
+use rkube_api::extensions::ownership;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,6 +19,9 @@ const DEFAULT_SUFFIX: &str = "_default";
 /// The values of [`labels::ISOLATION`]: the pod reaches only its networks, or nothing.
 const INTERNAL: &str = "internal";
 const NONE: &str = "none";
+
+/// The prefix of the policy for a network that another project declares `internal`, and may stop declaring so.
+const INHERITED_INTERNAL_PREFIX: &str = "joined-internal.";
 
 /// The network of `network_mode: bridge`. No key of a file can have this name.
 const BRIDGE: &str = "default bridge";
@@ -46,10 +50,23 @@ impl Segment {
 }
 
 impl Model {
+    /// The networks in use that other projects can join.
+    pub fn shared_networks(&self) -> Vec<&Network> {
+        let used = BTreeSet::from_iter(self.services.values().flat_map(network_keys));
+        let networks = used.into_iter().filter_map(|key| self.networks.get_key_value(key));
+        networks
+            .filter(|(key, network)| self.is_shared(key, network))
+            .map(|(_, network)| network)
+            .collect()
+    }
+
+    fn is_shared(&self, key: &str, network: &Network) -> bool {
+        network.external || network.name != format!("{}_{key}", self.name)
+    }
+
     /// Whether a service's pod has no route to anything but its networks.
     pub(crate) fn is_isolated(&self, service: &Service) -> bool {
-        let is_internal =
-            |key: &&str| self.networks.get(*key).is_some_and(|network| network.internal);
+        let is_internal = |key: &&str| self.networks.get(*key).is_some_and(Network::is_internal);
         service.network_mode() != NetworkMode::Host && network_keys(service).iter().all(is_internal)
     }
 }
@@ -58,7 +75,7 @@ impl Planner<'_> {
     fn segment(&self, key: &str) -> Segment {
         let default = Network { name: format!("{}_{key}", self.model.name), ..Network::default() };
         let network = self.model.networks.get(key).unwrap_or(&default);
-        let (scope, label) = if network.external || network.name != default.name {
+        let (scope, label) = if self.model.is_shared(key, network) {
             (
                 NetworkScope::Cluster,
                 [labels::SHARED_NETWORK, &names::label_value(&network.name)].concat(),
@@ -68,7 +85,7 @@ impl Planner<'_> {
         };
         let is_valid = docker::is_host_name(&network.name);
         let name = if is_valid { network.name.clone() } else { names::hashed(&network.name) };
-        Segment { name, label, scope, is_internal: network.internal }
+        Segment { name, label, scope, is_internal: network.is_internal() }
     }
 
     /// See [`Plan::joined_projects`](crate::Plan::joined_projects).
@@ -96,10 +113,13 @@ impl Planner<'_> {
             if network.external && network.name.ends_with(DEFAULT_SUFFIX) {
                 key.warn("another project's default network is private; give it another `name` in both projects");
             }
-            let metadata = self.metadata().with_user_labels(&network.labels, &key.at("labels"));
+            let mut metadata = self.metadata().with_user_labels(&network.labels, &key.at("labels"));
             let segment = self.segment(name);
+            if let Some(address) = network_options::host_binding(&network) {
+                metadata = metadata.annotation(ownership::HOST_BINDING, &address.to_string());
+            }
             let mut add = |prefix: &str, spec: Value| {
-                let name = format!("{prefix}.{}", names::label_value(name));
+                let name = format!("{prefix}{}", names::label_value(name));
                 policies.push(self.object(
                     "NetworkPolicy",
                     &name,
@@ -108,7 +128,7 @@ impl Planner<'_> {
                 ));
             };
             add(
-                "network",
+                ownership::NETWORK_PREFIX,
                 json!({
                     "podSelector": {"matchLabels": {&segment.label: "true"}},
                     "policyTypes": ["Ingress"],
@@ -118,7 +138,11 @@ impl Planner<'_> {
             if segment.is_internal {
                 // There is no rule for DNS: the agent resolves the names of services inside the pod.
                 add(
-                    "internal",
+                    if network.internal {
+                        ownership::INTERNAL_PREFIX
+                    } else {
+                        INHERITED_INTERNAL_PREFIX
+                    },
                     json!({
                         "podSelector": {"matchLabels": {&segment.label: "true", labels::ISOLATION: INTERNAL}},
                         "policyTypes": ["Egress"],

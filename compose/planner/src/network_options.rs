@@ -39,7 +39,7 @@ pub(crate) fn check(network: &Network, key: &Key) {
     }
 }
 
-fn host_binding(network: &Network) -> Option<Ipv4Addr> {
+pub(crate) fn host_binding(network: &Network) -> Option<Ipv4Addr> {
     network.driver_opts.get(HOST_BINDING)?.parse().ok()
 }
 
@@ -53,7 +53,9 @@ fn is_true(value: &str) -> bool {
 pub(crate) fn bind_ports(model: &mut Model) {
     for service in model.services.values_mut().chain(model.inactive.values_mut()) {
         let networks = network_keys(service).into_iter().filter_map(|key| model.networks.get(key));
-        let mut addresses = networks.filter(|network| !network.internal).filter_map(host_binding);
+        let networks = networks.filter(|network| !network.is_internal());
+        let mut addresses =
+            networks.filter_map(|network| host_binding(network).or(network.inherited.host_binding));
         let Some(address) = addresses.find(|address| !address.is_unspecified()) else { continue };
         for port in &mut service.ports {
             if port.host_ip.as_deref().is_none_or(str::is_empty) {

@@ -67,7 +67,7 @@ pub fn plan_one_off(
     run: &OneOff,
 ) -> Result<OneOffPlan, Rejections> {
     let report = Report::new(project);
-    let model = check::model(project, &report);
+    let model = check::model(project, inputs, &report);
     let plan = model.and_then(|model| Planner::new(project, &model, inputs, &report).one_off(run));
     report.finish(plan).map(|(plan, _)| plan)
 }

@@ -121,7 +121,7 @@ impl Plan {
 /// Everything that `check` rejects, and inputs that are missing or do not fit.
 pub fn plan(project: &Project, inputs: &Inputs) -> Result<Plan, Rejections> {
     let report = Report::new(project);
-    let model = check::model(project, &report);
+    let model = check::model(project, inputs, &report);
     let plan = model.map(|model| Planner::new(project, &model, inputs, &report).project());
     report.finish(plan).map(|(plan, warnings)| Plan { warnings, ..plan })
 }

@@ -7,7 +7,9 @@ use instant_acme::LetsEncrypt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use rkube_api::extensions::acme::{self, Cause, Problem, Settings, is_local, is_within};
+use rkube_api::extensions::acme::{
+    self, CERT_MANAGER_ISSUERS, Cause, Problem, Settings, TLS_ACME, is_local, is_within,
+};
 use rkube_api::gateway::{self, Gateway, Kind, Object};
 use rkube_api::ingress::{seniority, wildcard_of};
 use rkube_api::object::typed::find_annotation;
@@ -16,9 +18,6 @@ use rkube_runtime::{ObjectKey, event::reference};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-const CERT_MANAGER_ISSUERS: [&str; 2] =
-    ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
-const TLS_ACME: &str = "kubernetes.io/tls-acme";
 /// The [`Request::issuer`] that stands for the local CA.
 pub const LOCAL_CA: &str = "localhost";
 

@@ -606,6 +606,9 @@ pub struct BuildArgs {
     /// Do not use cached layers
     #[arg(long)]
     pub no_cache: bool,
+    /// Let all namespaces use the images, and later builds with their names
+    #[arg(long)]
+    pub cluster_wide: bool,
     /// Pull base images even if the node has them
     #[arg(long)]
     pub pull: bool,

@@ -13,6 +13,7 @@ use super::volume_names;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, is_terminating, list, name, uid};
+use rkube_api::pod_security;
 use rkube_compose_planner::{External, external_claim, labels, names};
 use rkube_kubectl_core::client::query;
 use rkube_kubectl_core::context::Context;
@@ -157,6 +158,12 @@ pub async fn create_volume(ctx: &Context, flags: &ProjectFlags, volume: &str) ->
     let claim = session.create(&external_claim(&session.project, volume)).await?;
     report_volume(&session, &claim, "Created");
     Ok(())
+}
+
+/// Whether the namespace rejects pods that mount paths of a node.
+pub async fn is_confined(session: &Session<'_>) -> Result<bool> {
+    let namespace = session.get(kinds::NAMESPACE, &session.namespace).await?.unwrap_or_default();
+    Ok(pod_security::confines(namespace["metadata"]["labels"][pod_security::ENFORCE].as_str()))
 }
 
 /// Creates the namespace outside a rollout, unless it exists.

@@ -7,7 +7,7 @@ use super::conditions::{Goal, obstacle};
 use super::objects::changed;
 use super::order::{Direction, predecessors};
 use super::rollout::decide::{Action, Recreate, is_deletable_volume, reference, steps, unused};
-use super::rollout::{conflicts, pull_secrets};
+use super::rollout::{conflicts};
 use super::state::{OwnedWorkload, Snapshot, Workload};
 use super::{ports, stranded};
 use rkube_compose_loader::{Memory, Project};
@@ -275,16 +275,6 @@ fn service_that_has_never_pulled_its_image_is_created_again() {
             [expected]
         );
     }
-}
-
-#[test]
-fn renewed_credentials_replace_only_their_own_entries() {
-    let stored = json!({"auths": {"a.test": {"auth": "old", "identitytoken": "t"}, "b.test": {"auth": "b"}}});
-    let merged = pull_secrets::merged(&stored, r#"{"auths": {"a.test": {"auth": "new"}}}"#);
-    assert_eq!(
-        merged.unwrap(),
-        json!({"auths": {"a.test": {"auth": "new"}, "b.test": {"auth": "b"}}})
-    );
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub struct Context {
     now: Option<Timestamp>,
     /// By namespace.
     pub(crate) scopes: Mutex<BTreeMap<String, Scope>>,
+    pub(crate) image_namespaces: tokio::sync::OnceCell<crate::images::Namespaces>,
     /// Whether a YAML document has been printed, so that the next one needs a separator.
     pub printed_yaml: AtomicBool,
 }
@@ -41,6 +42,7 @@ impl Context {
             known: discovery::well_known().collect(),
             now: None,
             scopes: Mutex::default(),
+            image_namespaces: tokio::sync::OnceCell::new(),
             printed_yaml: AtomicBool::new(false),
         }
     }

@@ -254,6 +254,13 @@ pub const USER: &str = "Examples:
   # Show who has a kubeconfig, and until when
   rkubectl user list";
 
+pub const ADMIT: &str = "Examples:
+  # Let the namespace blog route paths of a host of the namespace shop
+  rkubectl admit host shop.example.com blog -n shop
+
+  # Let it join a network
+  rkubectl admit network backend blog -n shop";
+
 pub const NOTIFY: &str = "Examples:
   # Show the targets, and whether they accept messages
   rkubectl notify list";

@@ -10,7 +10,7 @@ use rkube_kubectl_core::build::{
 };
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images;
+use rkube_kubectl_core::images::{self, Audience};
 use rkube_kubectl_core::printers::tabwriter;
 use rkube_kubectl_core::scope::Scope;
 use std::net::IpAddr;
@@ -66,6 +66,9 @@ pub struct BuildArgs {
     /// Push each name to its registry, with the credentials of docker login
     #[arg(long)]
     push: bool,
+    /// Let all namespaces use the image, despite --namespace or a registry's host in its name
+    #[arg(long)]
+    cluster_wide: bool,
     /// Write the image's files to DIR, to type=tar,dest=FILE, or as an archive to stdout with -
     #[arg(long, short = 'o', value_name = "DIR", value_parser = str::parse::<Output>)]
     output: Option<Output>,
@@ -160,6 +163,11 @@ fn options(ctx: &Context, args: &BuildArgs) -> Result<BuildOptions> {
         context: if is_stdin(&args.directory) { PathBuf::new() } else { args.directory.clone() },
         dockerfile,
         tags: args.tag.clone(),
+        audience: match (args.cluster_wide, &ctx.flags.namespace) {
+            (true, _) => Audience::Cluster,
+            (false, Some(_)) => Audience::Namespace,
+            (false, None) => Audience::ByName,
+        },
         target: args.target.clone(),
         platform: args.platform.clone(),
         args: args.build_arg.iter().filter_map(argument).collect(),

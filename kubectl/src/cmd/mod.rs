@@ -1,5 +1,6 @@
 //! The commands, one module each.
 
+pub mod admit;
 pub mod api;
 pub mod apply;
 pub mod auth;
@@ -98,6 +99,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Undo(args) => undo::run(ctx, &args).await,
         Verb::Volume(command) => volume::run(ctx, command).await,
         Verb::Cluster(command) => Box::pin(cluster::run(ctx, command)).await,
+        Verb::Admit(args) => admit::run(ctx, &args).await,
         Verb::User(command) => user::run(ctx, command).await,
         Verb::Notify(command) => notify::run(ctx, command).await,
         Verb::Build(args) => build::build(ctx, &args).await,

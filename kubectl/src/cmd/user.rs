@@ -1,14 +1,15 @@
 //! `user`: kubeconfigs for people and CI jobs. [`rkube_wire::users`] describes what is stored.
 
-mod escalation;
+mod bindings;
+mod confinement;
 
 use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bindings::{Binding, all_bindings, role_text, unbind};
 use jiff::Timestamp;
 use rkube_api::hex;
-use rkube_api::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, Kind, ROLE_BINDING, SECRET};
-use rkube_api::object::{name, namespace, text};
+use rkube_api::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE_BINDING, SECRET};
 use rkube_client::{MEMBERS_EXTENSION, SERVER_NAME, members};
 use rkube_kubectl_core::client::{Http, query};
 use rkube_kubectl_core::context::Context;
@@ -51,6 +52,9 @@ pub struct CreateArgs {
     /// Grant the role in the whole cluster
     #[arg(short = 'A', long)]
     all_namespaces: bool,
+    /// Do not confine the user, who may then be able to take over the nodes and the cluster
+    #[arg(long)]
+    trusted: bool,
     /// Lifetime of the kubeconfig, such as 12h or 30d
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = lifetime)]
     expires: Duration,
@@ -127,7 +131,18 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
             error
         }
     })?;
-    if let Err(error) = grant(http, args, &namespace, &token).await {
+    let authorize = async {
+        grant(http, args, &namespace, &token).await?;
+        if args.trusted {
+            return Ok(());
+        }
+        let confined = confinement::confine(ctx, name, &namespace).await;
+        if confined.is_err() {
+            unbind(http, name).await?;
+        }
+        confined
+    };
+    if let Err(error) = authorize.await {
         // If this fails too, the user exists, but nobody has the token.
         let _ = http.delete(&SECRET.path(NAMESPACE, &secret_name(name)), &json!({})).await;
         return Err(error);
@@ -141,15 +156,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
     ctx.io.print_raw(yaml::to_string(&json!({"apiVersion": "v1", "kind": "Config", "current-context": context,
         "clusters": [{"name": label, "cluster": cluster}], "users": [{"name": context, "user": {"token": token}}],
         "contexts": [{"name": context, "context": selection}]})));
-    ctx.io.note(format!("user {name} created: {} until {expires}", grant_text(role, &namespace)));
-    match escalation::warning(http, name, &namespace).await {
-        Ok(None) => {}
-        Ok(Some(warning)) => ctx.io.note(warning),
-        Err(error) => ctx.io.note(format!(
-            "Failed to check whether {name} can become root on a node: {}",
-            error.unprefixed()
-        )),
-    }
+    ctx.io.note(format!("user {name} created: {} until {expires}", role_text(role, &namespace)));
     Ok(())
 }
 
@@ -196,6 +203,15 @@ async fn grant(http: &Http, args: &CreateArgs, namespace: &str, token: &str) -> 
     }
     let name = &args.name;
     let group = "rbac.authorization.k8s.io";
+    let inherited = |binding: &&Binding| binding.names(name) && !binding.is_of(name);
+    let inherited =
+        Vec::from_iter(all_bindings(http).await?.iter().filter(inherited).map(Binding::role));
+    if !inherited.is_empty() {
+        return Err(Error::msg(format!(
+            "the name {name} already has {}; choose another, or remove its roles with `rkubectl user revoke {name}`",
+            inherited.join(", ")
+        )));
+    }
     unbind(http, name).await?;
     let kind = if args.all_namespaces { CLUSTER_ROLE_BINDING } else { ROLE_BINDING };
     let binding = json!({"metadata": {"name": format!("rkube:user:{name}"), "labels": {LABEL: name}},
@@ -204,52 +220,29 @@ async fn grant(http: &Http, args: &CreateArgs, namespace: &str, token: &str) -> 
     http.post(&kind.collection(namespace), &kind.typed(binding)).await.map(drop)
 }
 
-/// The role bindings of both kinds that match a label selector.
-async fn bindings(http: &Http, selector: String) -> Result<Vec<(Kind, Value)>> {
-    let mut all = Vec::new();
-    let query = query(&[("labelSelector", selector)]);
-    for kind in [CLUSTER_ROLE_BINDING, ROLE_BINDING] {
-        let items = kind.items(http.get(&(kind.collection("") + &query)).await?);
-        all.extend(items.into_iter().map(|item| (kind, item)));
-    }
-    Ok(all)
-}
-
-/// Returns whether the user had a binding.
-async fn unbind(http: &Http, user: &str) -> Result<bool> {
-    let user_bindings = bindings(http, format!("{LABEL}={user}")).await?;
-    for (kind, binding) in &user_bindings {
-        http.delete(&kind.path(namespace(binding), name(binding)), &json!({})).await?;
-    }
-    Ok(!user_bindings.is_empty())
-}
-
-fn grant_text(role: &str, namespace: &str) -> String {
-    format!("{role} in {}", if namespace.is_empty() { "all namespaces" } else { namespace })
-}
-
 async fn list(ctx: &Context, output: &Output) -> Result<()> {
     #[derive(serde::Serialize)]
     struct Row {
         name: String,
         roles: Vec<String>,
         expires: Timestamp,
+        #[serde(skip_serializing_if = "rkube_api::object::is_default")]
+        suspended: bool,
     }
     let http = ctx.http().await?;
     let selector = query(&[("fieldSelector", format!("type={}", users::SECRET_TYPE))]);
     let secrets = SECRET.items(http.get(&(SECRET.collection(NAMESPACE) + &selector)).await?);
-    let bindings = bindings(http, LABEL.into()).await?;
-    let row = |User { name, expires, .. }| {
-        let user_bindings =
-            bindings.iter().filter(|(_, binding)| binding["metadata"]["labels"][LABEL] == name);
-        let roles =
-            user_bindings.map(|(_, one)| grant_text(text(&one["roleRef"]["name"]), namespace(one)));
-        Row { roles: roles.collect(), name, expires }
+    let bindings = all_bindings(http).await?;
+    let row = |secret: &Value| {
+        let User { name, expires, .. } = User::of(secret)?;
+        let roles = bindings.iter().filter(|binding| binding.names(&name)).map(Binding::role);
+        Some(Row { roles: roles.collect(), name, expires, suspended: users::is_suspended(secret) })
     };
-    let rows = Vec::from_iter(secrets.iter().filter_map(User::of).map(row));
+    let rows = Vec::from_iter(secrets.iter().filter_map(row));
     output.print(ctx, "users", &rows, &["NAME", "ROLES", "EXPIRES", "REMAINING"], |row| {
         let left = match row.expires.duration_since(ctx.now()).as_secs() {
             ..0 => "expired".into(),
+            _ if row.suspended => "suspended".into(),
             seconds => duration::human(seconds),
         };
         vec![row.name.clone(), row.roles.join(", "), row.expires.to_string(), left]

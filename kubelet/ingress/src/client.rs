@@ -33,6 +33,12 @@ pub struct Client {
     pub pod: OnceLock<String>,
 }
 
+/// Whether `X-Forwarded-Proto` names a scheme with TLS; `None` without the header.
+pub fn reports_tls(headers: &HeaderMap) -> Option<bool> {
+    let scheme = entries(headers, &FORWARDED_PROTO).next()?;
+    Some(["https", "wss"].iter().any(|tls| tls.eq_ignore_ascii_case(scheme)))
+}
+
 impl Client {
     /// Creates a client from a connection's peer, with no host set.
     pub fn peer(ip: IpAddr, is_secure: bool) -> Self {
@@ -69,18 +75,12 @@ impl Client {
             }
         }
         let first = |name| entries(headers, &name).next().and_then(|text| text.parse().ok());
-        let is_tls = |scheme: HeaderValue| {
-            [&b"https"[..], b"wss"].iter().any(|tls| tls.eq_ignore_ascii_case(scheme.as_bytes()))
-        };
         let all = Vec::from_iter(chain.iter().rev().map(IpAddr::to_string)).join(", ");
         Client {
             forwarded_for: HeaderValue::from_str(&all).expect("addresses are ASCII"),
             forwarded_host: first(FORWARDED_HOST),
             forwarded_port: first(FORWARDED_PORT),
-            ..Client::peer(
-                chain[chain.len() - 1],
-                first(FORWARDED_PROTO).map_or(self.is_secure, is_tls),
-            )
+            ..Client::peer(chain[chain.len() - 1], reports_tls(headers).unwrap_or(self.is_secure))
         }
     }
 

@@ -142,6 +142,17 @@ impl Routing {
         self.ingress_sockets.iter().find(|socket| socket.is_secure).map(|socket| socket.port)
     }
 
+    /// The HTTPS port for a client that has reached `socket` through the port `addressed`. `None` behind an unknown NAT.
+    pub fn https_port_for(&self, socket: Socket, addressed: u16) -> Option<u16> {
+        let https = self.https_port()?;
+        let on_localhost = |port: u16| self.table.localhost_ports.get(&port).copied();
+        if on_localhost(socket.port) == Some(addressed) {
+            on_localhost(https)
+        } else {
+            (socket.port == addressed).then_some(https)
+        }
+    }
+
     /// Whether the TLS handshake for this server name requests a client certificate.
     pub fn has_client_auth(&self, socket: Socket, server: &str) -> bool {
         self.has_ingresses(socket) && self.table.has_client_auth(server)
@@ -160,6 +171,14 @@ impl Routing {
         head: &request::Parts,
     ) -> Option<Found<'_>> {
         let of_gateway = self.table.listeners.get(&socket).and_then(|l| l.find(server, host, head));
+        let of_gateway = of_gateway.filter(|(specificity, entry)| {
+            let falls_through =
+                *specificity == Specificity::Any && self.table.specificity(host) > Specificity::Any;
+            !(falls_through
+                && entry
+                    .as_ref()
+                    .is_ok_and(|(_, target)| self.table.is_foreign(host, target.owner)))
+        });
         let of_ingress = self.has_ingresses(socket).then(|| self.table.find(host, head.uri.path()));
         closer(
             of_gateway.map(|(specificity, entry)| (specificity, Found::Gateway(entry))),

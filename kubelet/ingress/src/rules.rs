@@ -69,6 +69,7 @@ impl<'a> Builder<'a> {
         let uses_regex =
             ["use-regex", "rewrite-target"].iter().any(|name| annotation(ingress, name).is_some());
         for host in hosts(ingress) {
+            self.table.namespaces.entry(host).insert(name.0.clone());
             if uses_regex {
                 self.regex_hosts.insert(host);
             }

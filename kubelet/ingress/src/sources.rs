@@ -20,6 +20,9 @@ pub struct Routes {
     /// The load balancers that get the hosts which no rule names.
     pub balancers: Vec<(Socket, Name)>,
     pub acme_hosts: HashMap<String, acme::Host>,
+    /// Under `rkube up`, the port on the user's machine for each port of the node.
+    #[serde(default)]
+    pub localhost_ports: Vec<(u16, u16)>,
     /// The objects of the Gateway API.
     pub gateways: Vec<Arc<Object>>,
     /// The labels of namespaces, by which listeners select routes.
@@ -36,6 +39,7 @@ impl Routes {
             }
         }
         table.acme_hosts.clone_from(&self.acme_hosts);
+        table.localhost_ports.extend(self.localhost_ports.iter().copied());
         let mut objects = Objects { namespaces: self.namespaces.clone(), ..Objects::default() };
         for object in &self.gateways {
             objects.kinds.entry(object.kind).or_default().insert(object.name(), object.clone());

@@ -4,7 +4,7 @@ use crate::listeners::{self, Entry, Listeners, Socket, Target};
 use crate::rules::AnnotatedRule;
 use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::extensions::acme;
-use rkube_api::gateway::hostname::Specificity;
+use rkube_api::gateway::hostname::{ByHostname, Specificity};
 use rkube_api::gateway::{self, Gateway, Kind, Objects};
 use rkube_api::ingress::nginx::Options;
 use rkube_api::ingress::{Path, Pattern, canonical, wildcard_of};
@@ -20,6 +20,10 @@ pub struct Table {
     /// Keyed by the domain after `*.`. The wildcard matches one label.
     wildcards: HashMap<String, Paths>,
     any: Paths,
+    /// The namespaces whose rules name each host.
+    pub(crate) namespaces: ByHostname<BTreeSet<String>>,
+    /// Under `rkube up`, the port on the user's machine for each port of the node.
+    pub(crate) localhost_ports: BTreeMap<u16, u16>,
     /// The backends that routes reference by index.
     pub backends: Vec<Backend>,
     pub(crate) backend_indexes: HashMap<Backend, usize>,
@@ -119,6 +123,11 @@ impl Table {
             let entries = self.add_route(route);
             for parent in &route.parents {
                 self.attach(&gateways[parent.gateway], parent, &entries);
+                for host in
+                    parent.attachments.iter().flatten().flat_map(|attachment| &attachment.hostnames)
+                {
+                    self.namespaces.entry(host).insert(route.object.namespace().into());
+                }
             }
         }
         self
@@ -230,10 +239,24 @@ impl Table {
     /// take precedence. `host` must be lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<(Specificity, Route)> {
         let path = canonical(path);
-        let mut near = self.matching_hosts(host);
-        near.clone()
-            .find_map(|(specificity, paths)| Some((specificity, paths.find(&path)?)))
-            .or_else(|| near.find_map(|(specificity, paths)| Some((specificity, paths.rest?))))
+        let near = self.matching_hosts(host);
+        let by_path =
+            near.clone().filter_map(|(specificity, paths)| Some((specificity, paths.find(&path)?)));
+        let defaults = near.filter_map(|(specificity, paths)| Some((specificity, paths.rest?)));
+        by_path.chain(defaults).find(|(specificity, route)| {
+            *specificity > Specificity::Any || !self.is_foreign(host, route.ingress)
+        })
+    }
+
+    /// Whether only other namespaces than that of an Ingress or a route name a host. Its rules without a host then get none
+    /// of these requests.
+    pub(crate) fn is_foreign(&self, host: &str, owner: usize) -> bool {
+        let (namespace, _) =
+            self.ingresses.get(owner).unwrap_or_else(|| &self.routes[owner - self.ingresses.len()]);
+        let closest = self.namespaces.matching(host).next();
+        closest.is_some_and(|(specificity, namespaces)| {
+            specificity > Specificity::Any && !namespaces.contains(namespace)
+        })
     }
 
     /// How specifically the Ingresses match a host.
@@ -246,12 +269,11 @@ impl Table {
         self.hosts.contains_key(host)
     }
 
-    /// Whether `spec.tls` of an Ingress covers a host.
-    pub(crate) fn has_certificate(&self, host: &str) -> bool {
-        let wildcard = wildcard_of(host);
-        [host, "", wildcard.as_deref().unwrap_or("")]
-            .iter()
-            .any(|name| self.certificates.contains_key(*name))
+    /// Whether `spec.tls` of an Ingress covers a host. A certificate without hosts counts only for its own namespace.
+    pub(crate) fn has_certificate(&self, host: &str, namespace: &str) -> bool {
+        self.certificates.contains_key(host)
+            || wildcard_of(host).is_some_and(|wildcard| self.certificates.contains_key(&wildcard))
+            || self.certificates.get("").is_some_and(|(within, _)| within == namespace)
     }
 
     /// Whether the TLS handshake for a host requests a client certificate.

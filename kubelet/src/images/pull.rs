@@ -2,6 +2,7 @@
 //!
 //! Pulls of the same image are serialized, so that later ones find the image already present.
 
+use super::sharing::Viewer;
 use crate::config::KubeletConfig;
 use crate::images::push::{Registry, hosts};
 use crate::images::sharing::{self, Sharing, local_name};
@@ -12,6 +13,7 @@ use crate::pod::spec::mounted;
 use crate::pods::objects::Objects;
 use crate::recorder::Recorder;
 use anyhow::{Context as _, Result};
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::{Client, ResourceExt};
 use rkube_api::extensions::images::{
@@ -22,6 +24,7 @@ use rkube_cri::config::AuthConfig;
 use rkube_cri::store::PlatformImage;
 use rkube_cri::{CriError, Image, Runtime, Store};
 use rkube_runtime::EventType;
+use rkube_wire::logins::{self, Logins};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -182,38 +185,39 @@ impl Images {
     }
 
     /// Finds an image for a build or a client, and pulls it as the policy requires. Returns `None` only for
-    /// [`PullPolicy::Never`]. A tenant has a `namespace`.
+    /// [`PullPolicy::Never`].
     pub async fn resolve(
         &self,
-        namespace: Option<&str>,
+        viewer: &Viewer,
         name: &str,
         policy: PullPolicy,
         credentials: Vec<AuthConfig>,
     ) -> Result<Option<Resolved>> {
         let resolve = async {
             let may_reuse = policy != PullPolicy::Always || is_shared_reference(name);
-            let shared = if may_reuse {
-                self.sharing.find_latest(namespace, name).await?
-            } else if namespace.is_some() {
+            let catalogs = self.sharing.latest().await?;
+            let shared = match viewer {
+                Viewer::Tenant(namespace) if may_reuse => catalogs.find(Some(namespace), name),
                 // A pull replaces a shared name, which a tenant may not do to those of the cluster.
-                self.sharing.find_latest(None, name).await?
-            } else {
-                None
+                Viewer::Tenant(_) => catalogs.find(None, name),
+                Viewer::Administrator(search) => {
+                    catalogs.find_preferred(search, name).filter(|_| may_reuse)
+                }
             };
-            if let Some(shared) = shared {
-                let image = self.prepare(name, &shared).await?;
-                let reference = pod_reference(Some(name), &shared.digest);
-                return Ok(Some(Resolved {
-                    reference,
-                    digest: shared.digest,
-                    image,
-                    is_shared: true,
-                }));
+            if let Some(shared) = sharing::required_if_shared(name, shared)? {
+                return self.resolve_shared(name, shared).await.map(Some);
             }
             if may_reuse {
-                let present = self.present(name).await?;
-                if present.is_some() || policy == PullPolicy::Never {
-                    return Ok(present);
+                if let Some(present) = self.present(name).await? {
+                    return Ok(Some(present));
+                }
+                if let Viewer::Administrator(search) = viewer
+                    && let Some(borrowed) = catalogs.borrow(search, name)
+                {
+                    return self.resolve_shared(name, borrowed).await.map(Some);
+                }
+                if policy == PullPolicy::Never {
+                    return Ok(None);
                 }
             }
             let _guard = self.pull_locks.acquire(name).await;
@@ -224,6 +228,12 @@ impl Images {
             self.present(name).await?.ok_or_else(removed).map(Some)
         };
         resolve.await.with_context(|| format!("failed to get the image {name}"))
+    }
+
+    async fn resolve_shared(&self, name: &str, shared: SharedImage) -> sharing::Result<Resolved> {
+        let image = self.prepare(name, &shared).await?;
+        let reference = pod_reference(Some(name), &shared.digest);
+        Ok(Resolved { reference, digest: shared.digest, image, is_shared: true })
     }
 
     /// An image that was pulled, or loaded without being shared.
@@ -350,6 +360,29 @@ impl Images {
         Registry::for_pull(&hosts::directory(&self.socket), image, credentials)
     }
 
+    /// The plain credentials of a Secret, and its sealed login for an image.
+    async fn read_pull_secret(
+        &self,
+        namespace: &str,
+        name: &str,
+        image: &str,
+    ) -> anyhow::Result<Vec<credentials::Credential>> {
+        let field = |secret: Secret, key: &str| {
+            secret.data.and_then(|mut data| data.remove(key)).map(|bytes| bytes.0)
+        };
+        let secret = self.objects.secret(namespace, name).await?;
+        let mut found = credentials::read(&secret)?;
+        let Some(sealed) = field(secret, logins::SEALED) else { return Ok(found) };
+        let scope = logins::scope(image);
+        if let Some(login) = serde_json::from_slice::<Logins>(&sealed)?.get(&scope) {
+            let (within, key_name) = logins::KEY_SECRET;
+            let key = field(self.objects.secret(within, key_name).await?, logins::KEY_FIELD)
+                .unwrap_or_default();
+            found.extend(credentials::parse(&logins::open(&key, (namespace, &scope), login)?)?);
+        }
+        Ok(found)
+    }
+
     async fn credentials(&self, pod: &Pod, image: &str) -> Vec<AuthConfig> {
         let namespace = pod.namespace().unwrap_or_default();
         let mut names: Vec<String> = pod
@@ -367,8 +400,7 @@ impl Images {
         }
         let mut found = Vec::new();
         for name in names {
-            let secret = self.objects.secret(&namespace, &name).await;
-            match secret.map_err(anyhow::Error::from).and_then(|s| credentials::read(&s)) {
+            match self.read_pull_secret(&namespace, &name, image).await {
                 Ok(credentials) => found.extend(credentials),
                 Err(error) => {
                     let message = format!(

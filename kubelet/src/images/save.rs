@@ -1,6 +1,7 @@
 //! Streams images from containerd's store as an archive that both Docker and containerd can load.
 
 use super::pull::Images;
+use super::sharing::Viewer;
 use super::sharing::{Error, Result};
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -10,10 +11,10 @@ use rkube_cri::oci::Descriptor;
 use serde_json::json;
 use std::io;
 
-/// The archive has each image for this node's platform. A tenant has a `namespace`.
+/// The archive has each image for this node's platform.
 pub async fn archive(
     images: &Images,
-    namespace: Option<&str>,
+    viewer: &Viewer,
     names: &[String],
 ) -> Result<BoxStream<'static, io::Result<Bytes>>> {
     let mut index = Vec::new();
@@ -24,7 +25,7 @@ pub async fn archive(
         if !is_valid(name) {
             return Err(missing());
         }
-        let found = images.resolve(namespace, name, PullPolicy::Never, Vec::new()).await?;
+        let found = images.resolve(viewer, name, PullPolicy::Never, Vec::new()).await?;
         let image = found.ok_or_else(missing)?.image;
         for blob in [&image.descriptor].into_iter().chain(image.manifest.blobs()) {
             if images.store.blob(&blob.digest).await?.is_none() {

@@ -4,7 +4,9 @@
 //! therefore changes nothing.
 
 use super::handler::{Body, Query, Shared, json, read_json, streamed, text, with_type};
+use super::sharing::administrator;
 use crate::build_node::BuildNode;
+use crate::images::sharing::Viewer;
 use crate::tenants::{BuildPod, Tenant};
 use futures::{StreamExt, TryStreamExt};
 use http::{Method, Request, Response, StatusCode};
@@ -26,7 +28,9 @@ pub async fn serve(
     let builder = &shared.context.builds.builder;
     let owner = tenant.map(|tenant| tenant.uid.as_str());
     let response = match (path, request.method()) {
-        ([], &Method::POST) if tenant.is_none() => start(shared, None, request.into_body()).await,
+        ([], &Method::POST) if tenant.is_none() => {
+            start(shared, administrator(&request), None, request.into_body()).await
+        }
         (["files"], &Method::POST) => {
             let body = request.into_body().into_data_stream().map_err(io::Error::other);
             let received = builder.receive(owner, StreamReader::new(body)).await;
@@ -54,7 +58,7 @@ pub async fn serve(
 
 /// Starts a tenant's build.
 pub async fn start_in_pod(shared: &Shared, pod: BuildPod, body: Incoming) -> Response<Body> {
-    start(shared, Some(pod), body).await.unwrap_or_else(reject)
+    start(shared, pod.tenant.viewer(), Some(pod), body).await.unwrap_or_else(reject)
 }
 
 type Rejection = (StatusCode, String);
@@ -79,6 +83,7 @@ async fn export(
 
 async fn start(
     shared: &Shared,
+    viewer: Viewer,
     pod: Option<BuildPod>,
     body: Incoming,
 ) -> Result<Response<Body>, Rejection> {
@@ -86,7 +91,7 @@ async fn start(
     let request: BuildRequest = read_json(body, MAX_REQUEST_BYTES).await.map_err(invalid)?;
     let tenant = pod.as_ref().map(|pod| pod.tenant.clone());
     let owner = tenant.as_ref().map(|tenant| tenant.uid.as_str());
-    let node = BuildNode::new(context.clone(), &request, pod).map_err(invalid)?;
+    let node = BuildNode::new(context.clone(), &request, viewer, pod).map_err(invalid)?;
     let builder = &shared.context.builds.builder;
     let events = builder.build(owner, request, Arc::new(node)).await.map_err(failed)?;
     let lines = events.map(move |event| {

@@ -3,11 +3,13 @@
 use super::handler::{Body, Query, Shared, json, read_json, streamed, text, with_type};
 use crate::egress::Egress;
 use crate::images::pull::Images;
-use crate::images::sharing::{Error, Result};
+use crate::images::sharing::{Error, Result, Viewer};
 use crate::images::{credentials, push, save};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use rkube_api::extensions::images::{Image, PushRequest, ResolveRequest, check_tag, is_digest};
+use rkube_api::extensions::images::{
+    Image, PushRequest, ResolveRequest, Search, check_tag, is_digest,
+};
 use rkube_cri::config::AuthConfig;
 use serde::de::DeserializeOwned;
 use std::path::Path;
@@ -31,9 +33,9 @@ async fn route(
     let images = &shared.context.images;
     Ok(match (request.method().clone(), path) {
         (Method::POST, ["resolve"]) => {
-            Some(json(&resolve(images, None, read(request).await?).await?))
+            Some(json(&resolve(images, &administrator(&request), read(request).await?).await?))
         }
-        (Method::POST, ["save"]) => Some(save(images, None, request).await?),
+        (Method::POST, ["save"]) => Some(save(images, &administrator(&request), request).await?),
         (Method::POST, ["push"]) => {
             Some(json(&push(shared, read(request).await?, Egress::Node).await?))
         }
@@ -69,13 +71,19 @@ async fn route(
     })
 }
 
+/// The sender of a request that is not a tenant's.
+pub fn administrator(request: &Request<Incoming>) -> Viewer {
+    let query = Query::of(request);
+    Viewer::Administrator(Search::of_query(|name| query.all(name)))
+}
+
 pub async fn resolve(
     images: &Images,
-    namespace: Option<&str>,
+    viewer: &Viewer,
     request: ResolveRequest,
 ) -> Result<Option<Image>> {
     let auth = credentials_for(&request.name, request.docker_config.as_deref())?;
-    let Some(found) = images.resolve(namespace, &request.name, request.policy, auth).await? else {
+    let Some(found) = images.resolve(viewer, &request.name, request.policy, auth).await? else {
         return Ok(None);
     };
     let config = serde_json::from_slice(&found.image.config)
@@ -91,11 +99,11 @@ pub async fn resolve(
 
 pub async fn save(
     images: &Images,
-    namespace: Option<&str>,
+    viewer: &Viewer,
     request: Request<Incoming>,
 ) -> Result<Response<Body>> {
     let names: Vec<String> = read(request).await?;
-    let archive = save::archive(images, namespace, &names).await?;
+    let archive = save::archive(images, viewer, &names).await?;
     Ok(with_type(StatusCode::OK, "application/x-tar", streamed(archive)))
 }
 

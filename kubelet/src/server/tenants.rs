@@ -43,10 +43,10 @@ async fn route(
         (Method::GET, ["images"]) => json(&sizes(shared, tenant).await?),
         (Method::POST, ["images", "resolve"]) => {
             let request = sharing::read(request).await?;
-            json(&sharing::resolve(images, Some(&tenant.namespace), request).await?)
+            json(&sharing::resolve(images, &tenant.viewer(), request).await?)
         }
         (Method::POST, ["images", "save"]) => {
-            sharing::save(images, Some(&tenant.namespace), request).await?
+            sharing::save(images, &tenant.viewer(), request).await?
         }
         (Method::GET, ["images", "shared", digest]) => {
             if !context.builds.tenants.has_built(tenant, digest) {

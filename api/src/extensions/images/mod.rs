@@ -1,7 +1,8 @@
 //! Image names, and the images that nodes share without a registry.
 //!
 //! The [`Catalog`] maps the names of built and loaded images to digests. Administrators write it, the `shared-image`
-//! controller maintains it, and every agent follows it. [Tenants](super::tenancy) have a catalog for each namespace. The
+//! controller maintains it, and every agent follows it. [Tenants](super::tenancy) have a catalog for each namespace, which also
+//! holds the builds of its Compose projects. A build, `resolve` and `save` take a [`Search`] as their query. The
 //! agents' routes are below `/api/v1/nodes/NAME/proxy`:
 //!
 //! | Route | Request body | Response body |
@@ -25,10 +26,10 @@ pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, InvalidCatalog, Placement,
 pub use expiry::UsedImages;
 pub use name::{
     COPY_REPOSITORY, PAUSE_IMAGE, check_tag, copy_name, digest_of, is_digest, is_registry,
-    is_shared_reference, is_valid, pod_reference, qualified, registry, registry_and_path,
-    repository,
+    is_shared_reference, is_valid, names_registry, pod_reference, qualified, registry,
+    registry_and_path, repository,
 };
-pub use namespaces::{Catalogs, SharedImage};
+pub use namespaces::{Catalogs, Search, SharedImage};
 
 use crate::uri::escape;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};

@@ -34,6 +34,11 @@ pub fn registry(image: &str) -> &str {
     }
 }
 
+/// Whether a name has the host of a registry. Without one, it may mean either Docker Hub or a local build.
+pub fn names_registry(image: &str) -> bool {
+    !["docker.io", "localhost", "rkube.local"].contains(&registry(image))
+}
+
 /// Whether the text has the form `HOST[:PORT]`.
 pub fn is_registry(text: &str) -> bool {
     let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);

@@ -4,6 +4,8 @@
 //! the cluster's catalog, and thereby offer the image to everybody.
 
 use super::catalog::{Catalog, Entry, InvalidCatalog, invalid, with_data};
+use super::name::{digest_of, names_registry};
+use crate::uri::escape;
 use k8s_openapi::api::core::v1::ConfigMap;
 use std::collections::BTreeMap;
 
@@ -24,6 +26,30 @@ pub struct SharedImage {
     pub entry: Entry,
     /// Whether it was found in the catalog of a namespace.
     pub is_private: bool,
+}
+
+/// The catalogs of namespaces in which an administrator finds images by name. It is the query of a request to an agent.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Search {
+    /// They precede the cluster's catalog.
+    pub preferred: Vec<String>,
+    /// They follow the images that the node has pulled, and provide no name that has a registry's host.
+    pub lenders: Vec<String>,
+}
+
+impl Search {
+    /// `values` returns those of a query parameter.
+    pub fn of_query(values: impl Fn(&str) -> Vec<String>) -> Self {
+        Search { preferred: values("preferred"), lenders: values("lender") }
+    }
+
+    /// With its question mark, unless it is empty.
+    pub fn query(&self) -> String {
+        let preferred = self.preferred.iter().map(|name| format!("preferred={}", escape(name)));
+        let lenders = self.lenders.iter().map(|name| format!("lender={}", escape(name)));
+        let pairs = Vec::from_iter(preferred.chain(lenders));
+        if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
+    }
 }
 
 impl Catalogs {
@@ -64,6 +90,31 @@ impl Catalogs {
         let (digest, entry) = private.or_else(|| self.cluster.find(image))?;
         let is_private = private.is_some();
         Some(SharedImage { digest: digest.clone(), entry: entry.clone(), is_private })
+    }
+
+    /// The image that a name means to an administrator. A digest may be in any catalog.
+    pub fn find_preferred(&self, search: &Search, image: &str) -> Option<SharedImage> {
+        let by_digest = self.namespaces.keys().filter(|_| digest_of(image).is_some());
+        let mut namespaces = search.preferred.iter().chain(by_digest);
+        let first = namespaces.find(|name| {
+            self.namespaces.get(*name).is_some_and(|catalog| catalog.find(image).is_some())
+        });
+        self.find(first.map(String::as_str), image)
+    }
+
+    /// The newest build that has a name in the catalog of a lender.
+    pub fn borrow(&self, search: &Search, image: &str) -> Option<SharedImage> {
+        let lenders = search.lenders.iter().filter(|_| !names_registry(image));
+        let found = lenders.filter_map(|name| self.find(Some(name), image));
+        found.max_by_key(|image| image.entry.built)
+    }
+
+    /// The catalog of a namespace, which is added if necessary, or else that of the cluster.
+    pub fn entry(&mut self, namespace: Option<&str>) -> &mut Catalog {
+        match namespace {
+            Some(name) => self.namespaces.entry(name.into()).or_default(),
+            None => &mut self.cluster,
+        }
     }
 
     /// Each catalog with its namespace; first that of the cluster.
@@ -126,6 +177,27 @@ mod tests {
         let merged = catalogs.merged();
         assert_eq!(merged.images.len(), 2);
         assert_eq!(merged.names, catalogs.cluster.names);
+    }
+
+    #[test]
+    fn administrator_finds_any_digest_and_borrows_no_name_of_a_registry() {
+        let mut catalogs = Catalogs::read(&stored()).unwrap();
+        let names = [qualified("tool"), qualified("reg.x/tool")];
+        catalogs.entry(Some("b")).publish(&digest("3"), &Entry::default(), &names);
+        let search =
+            Search { preferred: vec!["none".into(), "a".into()], lenders: vec!["b".into()] };
+        let preferred =
+            |search, image: &str| catalogs.find_preferred(search, image).map(|image| image.digest);
+        assert_eq!(
+            (preferred(&search, "app"), preferred(&search, "tool")),
+            (Some(digest("2")), None)
+        );
+        let none = Search::default();
+        assert_eq!(
+            (preferred(&none, "app"), preferred(&none, &copy_name(&digest("3")))),
+            (Some(digest("1")), Some(digest("3")))
+        );
+        assert_eq!(names.map(|name| catalogs.borrow(&search, &name).is_some()), [true, false]);
     }
 
     #[test]

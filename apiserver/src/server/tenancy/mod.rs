@@ -2,9 +2,11 @@
 
 mod agent;
 mod catalog;
+mod logins;
 mod route;
 
 use crate::admission::namespace_key;
+use crate::admission::ownership::{may_create, network_status};
 use crate::authz::Attributes;
 use crate::context::Cx;
 use crate::core::Core;
@@ -43,6 +45,16 @@ pub async fn serve(
 ) -> Result<Response<Body>, ApiError> {
     let segments = Vec::from_iter(path.split('/'));
     let (namespace, rest) = segments.split_first().ok_or_else(ApiError::no_route)?;
+    if request.method() == http::Method::POST && rest == [rkube_wire::logins::ROUTE] {
+        api.authorizer
+            .authorize(
+                identity,
+                &Attributes { resource: "secrets", ..on_pods("create", namespace) },
+            )
+            .await?;
+        let sealed = logins::seal(api, identity, namespace, request.into_body()).await?;
+        return Ok(response::json(StatusCode::OK, &sealed));
+    }
     for subresource in ["", "exec"] {
         let permission = Attributes { subresource, ..on_pods("create", namespace) };
         api.authorizer.authorize(identity, &permission).await?;
@@ -51,13 +63,22 @@ pub async fn serve(
     let view = api.storage.fresh_view().await?;
     let namespace_object = read(&view, &namespace_key(namespace))?;
     let missing = || ApiError::not_found("", "namespaces", namespace);
-    let namespace_object = namespace_object.ok_or_else(missing)?;
+    let namespace_object = match route {
+        // A project asks before its namespace exists.
+        Route::Network { .. } => namespace_object.unwrap_or_default(),
+        _ => namespace_object.ok_or_else(missing)?,
+    };
     let tenant = Tenant { api, identity, namespace, namespace_object, view };
     let result = match route {
         Route::Nodes => nodes(&tenant.view)?,
         Route::ReadCatalog => catalog::read(&tenant)?,
         Route::WriteCatalog => catalog::write(&tenant, request.into_body()).await?,
         Route::DirectoryClass => create_directory_class(api).await?,
+        Route::Network { project, name } => {
+            let policies = ("networking.k8s.io", "networkpolicies");
+            let may_write = |owner: &str| may_create(&api.authorizer, identity, policies, owner);
+            json!(network_status(&tenant.view, name, (namespace, project), may_write)?)
+        }
         Route::Agent { node, subject, path } => {
             return agent::forward(&tenant, node, &subject, path, request).await;
         }

@@ -8,6 +8,10 @@ pub enum Route<'a> {
     ReadCatalog,
     WriteCatalog,
     DirectoryClass,
+    Network {
+        project: &'a str,
+        name: &'a str,
+    },
     /// A request that is forwarded to a node's agent.
     Agent {
         node: &'a str,
@@ -39,6 +43,9 @@ impl<'a> Route<'a> {
             ("GET", ["catalog"]) => Some(Route::ReadCatalog),
             ("PUT", ["catalog"]) => Some(Route::WriteCatalog),
             ("POST", ["directory-class"]) => Some(Route::DirectoryClass),
+            ("GET", ["projects", project, "networks", name]) => {
+                Some(Route::Network { project, name })
+            }
             (method, ["nodes", node, path @ ..]) => {
                 Some(Route::Agent { node, subject: subject(method, namespace, path)?, path })
             }

@@ -10,6 +10,7 @@ mod service;
 
 pub use build::{Build, Develop, WatchAction, WatchRule};
 pub use extension::{Auth, Extension, Rate, RouteKeys};
+use rkube_api::extensions::ownership::Restrictions;
 pub use scalar::{Interval, Number};
 pub use service::*;
 
@@ -62,6 +63,15 @@ pub struct Network {
     pub external: bool,
     pub internal: bool,
     pub labels: BTreeMap<String, String>,
+    /// What other projects have declared for a shared network.
+    #[serde(skip)]
+    pub inherited: Restrictions,
+}
+
+impl Network {
+    pub(crate) fn is_internal(&self) -> bool {
+        self.internal || self.inherited.internal
+    }
 }
 
 /// A top-level volume.

@@ -2,6 +2,7 @@
 
 use super::exec::variables;
 use crate::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
+use crate::objects::{Namespace, SUPPORTING_KINDS, ensure_namespace};
 use crate::project::Checked;
 use crate::session::Session;
 use crate::state::OwnedWorkload;
@@ -16,7 +17,7 @@ use rkube_kubectl_core::build::{
 };
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images::{self, PullPolicy};
+use rkube_kubectl_core::images::{self, Audience, PullPolicy};
 use rkube_kubectl_core::scope::Scope;
 use rkube_kubectl_core::simulation::Simulation;
 use rkube_wire::plan::Topic;
@@ -30,6 +31,13 @@ pub struct Obtained {
     pub by_service: BTreeMap<String, Image>,
     /// The services whose images nodes pull from a registry.
     pub pulled: BTreeSet<String>,
+}
+
+impl Obtained {
+    /// The reference by which the pods of a service name its image, if that is known.
+    pub fn reference(&self, service: &str) -> Option<&str> {
+        self.by_service.get(service).map(|image| image.reference.as_str())
+    }
 }
 
 /// How an image is obtained.
@@ -136,6 +144,11 @@ pub async fn obtain(
                 missing.insert((*service).to_owned());
             }
         }
+    }
+    if session.simulation.is_none() {
+        let shared = found.iter().flatten().filter(|image| image.shared);
+        let digests = Vec::from_iter(shared.map(|image| image.digest.as_str()));
+        images::lend(ctx, &digests, ensure_namespace(session)).await?;
     }
     let args = BuildArgs { quiet: flags.quiet_build, ..BuildArgs::default() };
     let built = build_all(session, checked, missing, &args).await?;
@@ -316,16 +329,30 @@ async fn build_all(
         build::check(&next)?;
         options.insert(service, next);
     }
-    let mut built = BTreeMap::new();
+    if !groups.is_empty() && !args.cluster_wide {
+        ensure_namespace(session).await?;
+    }
+    let mut built = BTreeMap::<String, images::Image>::new();
     for group in &groups {
         let builds = group.iter().map(async |service| {
-            let image = build::build(session.images(), &options[service]).await?;
+            let mut options = options[service].clone();
+            // Another user of the namespace could move the name of a base service's image.
+            for (base, image) in &built {
+                let name = checked.model.image_name(base);
+                for context in options.contexts.values_mut() {
+                    if matches!(context, ContextSource::Image(named) if *named == name) {
+                        *context = ContextSource::Image(image.reference.clone());
+                    }
+                }
+            }
+            let image = build::build(session.images(), &options).await?;
             if !args.quiet {
                 session.report("Image", &checked.model.image_name(service), "Built");
             }
             Ok::<_, Error>((service.clone(), image))
         });
-        built.extend(try_join_all(builds).await?);
+        let images = try_join_all(builds).await?;
+        built.extend(images);
     }
     Ok(built)
 }
@@ -373,6 +400,7 @@ fn build_options(checked: &Checked, name: &str, args: &BuildArgs) -> Result<Buil
         context: build.context.clone().into(),
         dockerfile: dockerfile(name, build),
         tags: std::iter::once(model.image_name(name)).chain(build.tags.iter().cloned()).collect(),
+        audience: if args.cluster_wide { Audience::Cluster } else { Audience::Namespace },
         target: build.target.clone(),
         platform: service.platform.clone().or(build.platforms.first().cloned()),
         args: build_args,
@@ -426,6 +454,11 @@ pub async fn build(ctx: &Context, flags: &ProjectFlags, args: &BuildArgs) -> Res
     if services.is_empty() {
         ctx.io.warn("no services to build");
         return Ok(());
+    }
+    if !args.cluster_wide && Scope::of(session.images()).await? == Scope::Cluster {
+        let (namespace, objects) =
+            tokio::try_join!(Namespace::read(&session), session.list_metadata(&SUPPORTING_KINDS))?;
+        namespace.check(&session, !objects.is_empty()).await?;
     }
     build_all(&session, &checked, services, args).await.map(drop)
 }

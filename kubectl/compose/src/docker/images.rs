@@ -14,7 +14,7 @@ use rkube_kubectl_core::build::{self, choose_node, size};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::images::inventory::{self, Named, no_such_image};
-use rkube_kubectl_core::images::{self, Image, PullPolicy};
+use rkube_kubectl_core::images::{self, Audience, Image, PullPolicy};
 use rkube_kubectl_core::scope::Scope;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -133,7 +133,9 @@ pub async fn push(ctx: &Context, args: &TransferArgs) -> Result<()> {
 }
 
 pub async fn tag(ctx: &Context, args: &TagArgs) -> Result<()> {
-    inventory::tag(ctx, &args.source, &args.target).await
+    let audience =
+        if ctx.flags.namespace.is_some() { Audience::Namespace } else { Audience::ByName };
+    inventory::tag(ctx, &args.source, &args.target, audience).await
 }
 
 /// Whether a name matches `REPOSITORY[:TAG]`, in which `*` stands for any text without a slash.
@@ -148,7 +150,6 @@ pub async fn list(ctx: &Context, args: &ImagesArgs) -> Result<()> {
     let flags = &args.list;
     flags.check_filters(&["reference", "label", "dangling"])?;
     let mut listed = inventory::list(ctx, args.repository.as_slice()).await?;
-    listed.extend(inventory::of_chosen_namespace(ctx).await?);
     listed.retain(|Named { name, image, .. }| {
         let labels = fields(&image.config["config"]["Labels"]);
         let labels =

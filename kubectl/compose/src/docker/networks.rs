@@ -1,5 +1,5 @@
 //! `docker network`. In Compose, a network exists only as a label of its pods. Here a ConfigMap also holds its top-level
-//! entry, so that it outlasts its containers.
+//! entry, so that it outlasts its containers. It lacks the label of the project, so that no rollout prunes it.
 
 use super::args::{CreateNetworkArgs, InspectArgs, RemoveArgs};
 use super::containers::{Containers, Known, address};
@@ -14,8 +14,10 @@ use crate::names::SHORT_ID_DIGITS;
 use crate::names::check_name;
 use crate::objects::{ensure_namespace, prune_where};
 use crate::project::Deployed;
+use crate::rollout::networks::status;
 use crate::session::Session;
 use crate::table::{Columns, DOCKER_LAYOUT};
+use rkube_api::extensions::ownership::{NETWORK_PREFIX, STORED_NETWORK, STORED_NETWORK_KEY};
 use rkube_api::kinds;
 use rkube_api::object::{is_default, name, text, uid};
 use rkube_compose_planner::names;
@@ -26,11 +28,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-
-/// The label of the ConfigMaps. They lack that of the project, so that no rollout prunes them.
-const LABEL: &str = "compose.rkube.dev/network";
-/// The key in the ConfigMap, which names the version of the format.
-const KEY: &str = "network.v1.json";
 
 /// The networks that always exist, with their drivers.
 const PREDEFINED: [(&str, &str); 3] =
@@ -73,12 +70,13 @@ struct Network {
 
 impl Network {
     fn read(stored: Value) -> Result<Self> {
-        let entry = serde_json::from_str(text(&stored["data"][KEY])).map_err(|error| {
-            Error::msg(format!(
-                "failed to read the network in the ConfigMap {}: {error}",
-                name(&stored)
-            ))
-        })?;
+        let entry =
+            serde_json::from_str(text(&stored["data"][STORED_NETWORK_KEY])).map_err(|error| {
+                Error::msg(format!(
+                    "failed to read the network in the ConfigMap {}: {error}",
+                    name(&stored)
+                ))
+            })?;
         Ok(Network { entry, driver: "bridge", stored: Some(stored) })
     }
 
@@ -100,7 +98,7 @@ async fn list(session: &Session<'_>) -> Result<Vec<Network>> {
     let path = format!(
         "{}?labelSelector={}",
         kinds::CONFIG_MAP.collection(&session.namespace),
-        escape(LABEL)
+        escape(STORED_NETWORK)
     );
     let mut networks = Vec::from(PREDEFINED.map(|(name, driver)| Network {
         entry: Entry { name: name.into(), ..Entry::default() },
@@ -137,13 +135,17 @@ pub async fn complete(session: &Session<'_>, entries: &mut Map<String, Value>) -
     let networks = list(session).await?;
     for entry in named {
         let name = text(&entry["name"]);
-        let Some(network) = networks.iter().find(|network| network.entry.name == name) else {
-            return Err(Error::msg(format!(
-                "network {name} not found; `rkubectl docker network create` creates it, and joins the Compose \
-                 projects that have a network with that `name`"
-            )));
+        *entry = match networks.iter().find(|network| network.entry.name == name) {
+            Some(network) => json!(network.entry),
+            None if status(session, name).await?.is_some_and(|status| status.exists) => {
+                json!({"name": name, "external": true})
+            }
+            None => {
+                return Err(Error::msg(format!(
+                    "network {name} not found; `rkubectl docker network create` creates it"
+                )));
+            }
         };
-        *entry = json!(network.entry);
     }
     Ok(())
 }
@@ -160,10 +162,13 @@ pub async fn create(host: &Host, args: &CreateNetworkArgs) -> Result<()> {
     let entry = Entry { name: name.clone(), internal: args.internal, labels: labels.collect() };
     check(host, args, &entry)?;
     let session = host.session().await?;
+    if status(&session, name).await?.is_some_and(|status| status.exists) {
+        return Err(exists());
+    }
     ensure_namespace(&session).await?;
     let stored = kinds::CONFIG_MAP.typed(json!({
-        "metadata": {"name": format!("network.{}", names::label_value(name)), "labels": {LABEL: "true"}},
-        "data": {KEY: json!(entry).to_string()},
+        "metadata": {"name": format!("{NETWORK_PREFIX}{}", names::label_value(name)), "labels": {STORED_NETWORK: "true"}},
+        "data": {STORED_NETWORK_KEY: json!(entry).to_string()},
     }));
     match session.create(&stored).await {
         Err(error) if error.is_already_exists() => return Err(exists()),

@@ -26,6 +26,7 @@ pub(crate) mod classes;
 pub(crate) mod conflicts;
 pub(crate) mod data;
 pub(crate) mod decide;
+pub(crate) mod networks;
 pub(crate) mod orphans;
 mod planned;
 pub(crate) mod pull_secrets;
@@ -142,7 +143,7 @@ impl<'a> Rollout<'a> {
             is_started_soon && needed.iter().any(|name| !model.services[name].ports.is_empty());
         let one_off_has_ports = run.is_some_and(|run| !run.ports.is_empty());
         let has_ports = starts_service_with_ports || one_off_has_ports || model.has_routes();
-        let (tracker, existing, namespace, holders, binds, claims) = tokio::try_join!(
+        let (tracker, existing, namespace, holders, binds, claims, networks) = tokio::try_join!(
             Tracker::start(session),
             session.list_metadata(&SUPPORTING_KINDS),
             Namespace::read(session),
@@ -157,6 +158,7 @@ impl<'a> Rollout<'a> {
                     volume_names::claims_of(session).await
                 }
             },
+            networks::Shared::find(session, model),
         )?;
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         let has_objects = !live.is_empty() || !existing.is_empty();
@@ -165,6 +167,7 @@ impl<'a> Rollout<'a> {
         let address_owners = addresses::Owners::find(session, &tracker, model).await?;
         inputs.nodes_by_address = address_owners.for_planner(&binds);
         inputs.binds = binds;
+        inputs.network_restrictions = networks.restrictions();
         inputs.classes = classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
         if request.is_addition {
@@ -212,6 +215,7 @@ impl<'a> Rollout<'a> {
         conflicts::check(session, &tracker, &draft.supporting, &started, &holders).await?;
         objects::check_external(session, &draft.external).await?;
         objects::check_joined(session, &draft.plan.joined_projects).await?;
+        networks.check(session)?;
         let directory = &checked.project.directory;
         let switches =
             data::switched_uploads(&existing, &service_sources, &draft.uploads, directory);
@@ -331,28 +335,48 @@ impl<'a> Rollout<'a> {
     /// Gives the pods that will be created the user's Docker credentials for the registries of the project's images, and
     /// renews those of the `live` workloads.
     async fn plan_pull_secrets(&mut self, live: &[OwnedWorkload]) -> Result<()> {
-        let pulled = &self.images.pulled;
         let steps = self.steps.iter_mut();
         let steps = steps.filter(|step| !step.keeps_pods() || step.action == Action::Start);
         let one_off = self.planned.one_off.iter_mut().map(|(pod, _)| pod);
         let created = steps.map(|step| &mut step.workload).chain(one_off).collect();
         let mut secrets = Vec::new();
-        if let Some((secret, registries)) = pull_secrets::add(self.session, created, pulled).await?
+        if let Some((secret, registries)) =
+            pull_secrets::add(self.session, created, &self.images).await?
         {
             objects::check_ownership(self.session, std::slice::from_ref(&secret), &self.existing)
                 .await?;
-            let event = format!("Holds your credentials for {registries}");
+            node_paths::require_release_of_all(
+                self.session,
+                &self.tracker,
+                Release::V0_4,
+                "hiding your registry login",
+            )
+            .await?;
+            let event = format!("Holds your credentials for {registries}, encrypted for the nodes");
             self.session.report("Secret", name(&secret), &event);
             secrets.push(secret);
         }
+        let has_secrets =
+            live.iter().any(|workload| workload.pod_spec()["imagePullSecrets"].is_array());
         // The copy of a plan needs no credentials.
-        if self.session.simulation.is_none() {
-            for secret in pull_secrets::renew(self.session, live, pulled).await? {
-                let is_added = secrets.iter().any(|added| name(added) == name(&secret));
-                if !is_added {
-                    self.session.report("Secret", name(&secret), "Gets your current credentials");
-                    secrets.push(secret);
+        if has_secrets && self.session.simulation.is_none() {
+            let operation = "renewing your registry login";
+            match node_paths::require_release_of_all(
+                self.session,
+                &self.tracker,
+                Release::V0_4,
+                operation,
+            )
+            .await
+            {
+                Ok(()) => {
+                    for name in
+                        pull_secrets::renew(self.session, live, &self.images, &mut secrets).await?
+                    {
+                        self.session.report("Secret", &name, "Gets your current credentials");
+                    }
                 }
+                Err(error) => self.session.ctx.io.warn(&error.unprefixed()),
             }
         }
         self.planned.supporting.append(&mut secrets);
@@ -610,7 +634,9 @@ pub async fn locate_binds(
         return Ok(Binds::AnyNode);
     }
     match binds::local_nodes(session.cluster(), &checked.project.directory).await {
-        Ok(nodes) if nodes.is_empty() => Ok(Binds::Upload { content_hashes: BTreeMap::new() }),
+        Ok(nodes) if nodes.is_empty() || objects::is_confined(session).await? => {
+            Ok(Binds::Upload { content_hashes: BTreeMap::new() })
+        }
         // Loopback ports and the mounts of disabled services must not require access to nodes.
         Err(_) if !has_binds && checked.model.bind_sources().next().is_none() => Ok(Binds::AnyNode),
         nodes => nodes.map(Binds::Nodes),

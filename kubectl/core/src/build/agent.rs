@@ -23,12 +23,19 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 pub struct Agent<'a> {
     http: &'a Http,
     scope: Scope,
+    /// The query of a build.
+    search: String,
     node: &'a str,
 }
 
 impl<'a> Agent<'a> {
     pub async fn new(ctx: &'a Context, node: &'a str) -> Result<Self> {
-        Ok(Agent { http: ctx.http().await?, scope: Scope::of(ctx).await?, node })
+        Ok(Agent {
+            http: ctx.http().await?,
+            scope: Scope::of(ctx).await?,
+            search: crate::images::build_query(ctx).await?,
+            node,
+        })
     }
 
     /// Starts a build, which ends if the stream is dropped.
@@ -37,8 +44,9 @@ impl<'a> Agent<'a> {
         placement: &Placement<'_>,
         request: Vec<u8>,
     ) -> Result<impl Stream<Item = Result<Event>>> {
-        let body =
-            self.send_to(Method::POST, &placement.path("build"), JSON, request.into()).await?;
+        let body = self
+            .send_to(Method::POST, &(placement.path("build") + &self.search), JSON, request.into())
+            .await?;
         let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
         // The longest event lists digests of the request.
         let lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST_BYTES));

@@ -24,6 +24,7 @@ use crate::build_pod::{Placement, PodNetwork};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::images::{self, Image};
+use crate::scope::Scope;
 use display::Display;
 use futures::future::{Fuse, FutureExt, join_all};
 use futures::{StreamExt, pin_mut};
@@ -42,6 +43,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Builds an image, gives it its names, shares it with other nodes and pushes it if the options request that.
 pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
+    if options.audience == images::Audience::Cluster && Scope::of(ctx).await? != Scope::Cluster {
+        return Err(Error::msg("only an administrator can share an image with all namespaces"));
+    }
     let mut display = Display::new(&ctx.io, options);
     let dockerfile = inputs::read_dockerfile(options)?;
     let mut request = inputs::request(options, &dockerfile)?;
@@ -85,7 +89,8 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
             return Ok(Image { reference: digest.clone(), digest, id, config, shared: false });
         }
     }
-    let publishing = images::publish_build(ctx, &node.name, &built.digest, &options.tags);
+    let publishing =
+        images::publish_build(ctx, &node.name, &built.digest, &options.tags, options.audience);
     let reference = display.during("share the image", publishing).await?;
     if options.push {
         for tag in &options.tags {

@@ -15,6 +15,7 @@ pub struct BuildOptions {
     pub dockerfile: DockerfileSource,
     /// The names of the image, as the user wrote them.
     pub tags: Vec<String>,
+    pub audience: crate::images::Audience,
     pub target: Option<String>,
     /// `OS/ARCHITECTURE[/VARIANT]`
     pub platform: Option<String>,

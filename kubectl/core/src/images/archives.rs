@@ -1,7 +1,8 @@
 //! Streams image archives to and from the node that builds.
 
+use super::audience::search_query;
 use super::inventory::{lookup, no_such_image};
-use super::{collect, decode, publish, route, send};
+use super::{Audience, collect, decode, publish, route, send};
 use crate::build::choose_node;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -43,7 +44,14 @@ pub async fn load(
     for digest in loaded.images.keys() {
         let names =
             loaded.names.iter().filter(|(name, of)| of == digest && digest_of(name).is_none());
-        publish(ctx, &node, digest, &Vec::from_iter(names.map(|(name, _)| name.clone()))).await?;
+        publish(
+            ctx,
+            &node,
+            digest,
+            &Vec::from_iter(names.map(|(name, _)| name.clone())),
+            Audience::Cluster,
+        )
+        .await?;
     }
     Ok(loaded.names.into_iter().map(|(name, _)| name).collect())
 }
@@ -62,7 +70,7 @@ pub async fn save(
     for typed in typed {
         names.push(lookup(ctx, &node, typed).await?.ok_or_else(|| no_such_image(typed))?.0);
     }
-    let path = route(ctx, &node, "save").await?;
+    let path = route(ctx, &node, "save").await? + &search_query(ctx).await?;
     let archive = send(ctx, Method::POST, &path, json!(names).to_string().into_bytes().into());
     let lost =
         move |error| Error::msg(format!("failed to read the archive from node {node}: {error}"));

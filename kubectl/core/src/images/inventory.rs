@@ -1,7 +1,7 @@
 //! The user's images as one collection, like that of a Docker host: the shared images, and those that the node which
 //! builds has pulled. A tenant cannot list the latter, but finds them by name.
 
-use super::{Image, call, catalog, decode, find, publish, unpublish};
+use super::{Audience, Image, Namespaces, call, catalog, decode, find, publish, unpublish};
 use crate::build::{
     self, BuildOptions, DockerfileSource, Progress, builders, choose_node, unready_agents,
 };
@@ -11,7 +11,9 @@ use crate::error::{Error, Result};
 use crate::scope::Scope;
 use futures::StreamExt;
 use http::Method;
-use rkube_api::extensions::images::{check_tag, is_valid, qualified, registry};
+use rkube_api::extensions::images::{
+    check_tag, copy_name, digest_of, is_valid, qualified, registry,
+};
 use rkube_api::object::list as items;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,10 +36,15 @@ pub struct Named {
 /// read is left out with a warning, unless one of `typed` may mean it.
 pub async fn list(ctx: &Context, typed: &[String]) -> Result<Vec<Named>> {
     let node = choose_node(ctx).await?;
-    let shared = catalog::stored_catalog(catalog::read(ctx).await?.as_ref())?;
+    let mut shared = catalog::stored_catalogs(catalog::read(ctx).await?.as_ref())?;
+    let search = &Namespaces::of(ctx).await?.search;
+    shared
+        .namespaces
+        .retain(|name, _| search.preferred.contains(name) || search.lenders.contains(name));
 
-    let mut names = BTreeSet::from_iter(shared.names.into_keys());
-    names.extend(sizes(ctx, &node).await?.into_keys());
+    let mut names =
+        BTreeSet::from_iter(shared.iter().flat_map(|(_, catalog)| catalog.names.keys().cloned()));
+    names.extend(sizes(ctx, &node).await?.into_keys().filter(|name| digest_of(name).is_none()));
     names.extend(typed.iter().filter(|name| is_valid(name)).map(|name| qualified(name)));
     names.retain(|name| is_valid(name) && registry(name) != "rkube.local");
     let lookups = Vec::from_iter(names.iter().map(|name| find(ctx, &node, name)));
@@ -49,7 +56,7 @@ pub async fn list(ctx: &Context, typed: &[String]) -> Result<Vec<Named>> {
     for (name, found) in names.into_iter().zip(found) {
         match found {
             Ok(Some(image)) => {
-                let size = sizes.get(&name).copied();
+                let size = sizes.get(&name).or(sizes.get(&copy_name(&image.digest))).copied();
                 listed.push(Named { name, size, image });
             }
             // It was only typed, or another command has removed it.
@@ -66,28 +73,13 @@ pub async fn list(ctx: &Context, typed: &[String]) -> Result<Vec<Named>> {
     Ok(listed)
 }
 
-/// The images that the tenants of the namespace in `--namespace` have, if the user is an administrator.
-pub async fn of_chosen_namespace(ctx: &Context) -> Result<Vec<Named>> {
-    let Some(namespace) = &ctx.flags.namespace else { return Ok(Vec::new()) };
-    if Scope::of(ctx).await? != Scope::Cluster {
-        return Ok(Vec::new());
-    }
-    let tenant = ctx.for_command(Some(namespace.clone()), ctx.io.clone());
-    Scope::confine(&tenant, namespace).await;
-    let catalog = catalog::stored_catalog(catalog::read(&tenant).await?.as_ref())?;
-    if catalog.names.is_empty() {
-        return Ok(Vec::new());
-    }
-    list(&tenant, &[]).await
-}
-
 /// Whether one of the texts is that name, or could be the ID of its image.
 fn may_mean(typed: &[String], name: &str) -> bool {
     typed.iter().any(|typed| qualified(typed) == name || id_prefix(typed).is_some())
 }
 
 async fn sizes(ctx: &Context, node: &str) -> Result<BTreeMap<String, u64>> {
-    let path = Scope::of(ctx).await?.node_path(node, "images");
+    let path = Scope::of(ctx).await?.node_path(node, "images?untagged=true");
     decode(&call(ctx, Method::GET, &path, None::<&()>).await?)
 }
 
@@ -131,13 +123,13 @@ pub async fn lookup(ctx: &Context, node: &str, typed: &str) -> Result<Option<(St
 }
 
 /// Gives an image a further name, which is shared.
-pub async fn tag(ctx: &Context, source: &str, target: &str) -> Result<()> {
+pub async fn tag(ctx: &Context, source: &str, target: &str, audience: Audience) -> Result<()> {
     check_tag(target).map_err(Error::msg)?;
     let node = choose_node(ctx).await?;
     let (_, image) = lookup(ctx, &node, source).await?.ok_or_else(|| no_such_image(source))?;
     let tags = vec![target.to_owned()];
     if image.shared {
-        return publish(ctx, &node, &image.digest, &tags).await.map(drop);
+        return publish(ctx, &node, &image.digest, &tags, audience).await.map(drop);
     }
     // Nodes share only what they have built or loaded. A build without steps has the same layers and settings.
     if !items(&image.config["config"]["OnBuild"]).is_empty() {
@@ -150,6 +142,7 @@ pub async fn tag(ctx: &Context, source: &str, target: &str) -> Result<()> {
     let options = BuildOptions {
         dockerfile,
         tags,
+        audience,
         node: Some(node),
         progress: Progress::Quiet,
         ..BuildOptions::default()

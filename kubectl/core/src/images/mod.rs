@@ -3,15 +3,18 @@
 //! Every function acts in the user's [`Scope`] for the context's namespace.
 
 pub mod archives;
+mod audience;
 mod catalog;
 mod credentials;
 pub mod inventory;
 pub mod login;
 mod prune;
 
+pub use audience::Audience;
+pub(crate) use audience::{Namespaces, build_query};
 pub(crate) use catalog::publish_build;
-pub use catalog::{publish, unpublish};
-pub use credentials::{credentials, pull_secret};
+pub use catalog::{lend, publish, unpublish};
+pub use credentials::{credentials, pull_secret, registry_of_server};
 pub use prune::prune;
 pub use rkube_api::extensions::images::{Image, PullPolicy};
 
@@ -30,6 +33,9 @@ use serde::de::DeserializeOwned;
 
 /// The limit for an agent's response, whose largest part is an image's configuration.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+/// How long a registry may take to serve a manifest without credentials.
+const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Looks up an image that is shared or present on the node, without contacting a registry.
 pub async fn find(ctx: &Context, node: &str, name: &str) -> Result<Option<Image>> {
@@ -55,6 +61,12 @@ pub async fn resolve(ctx: &Context, node: &str, name: &str, policy: PullPolicy) 
     Ok(image)
 }
 
+/// Whether the node can pull an image without credentials. It already has the layers.
+pub async fn is_public(ctx: &Context, node: &str, reference: &str) -> bool {
+    let pull = request_image(ctx, node, reference, PullPolicy::Always, None);
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, pull).await, Ok(Ok(Some(_))))
+}
+
 /// Pushes a node's copy of a shared image with the user's credentials. Returns the digest in the registry.
 pub async fn push(ctx: &Context, node: &str, digest: &str, tag: &str) -> Result<String> {
     let tag = check_tag(tag).map_err(Error::msg)?;
@@ -77,11 +89,21 @@ async fn request_image(
         return Err(Error::msg(format!("{name:?} is not a valid image name")));
     }
     let request = ResolveRequest { name: name.to_owned(), policy, docker_config };
-    decode(&call(ctx, Method::POST, &route(ctx, node, "resolve").await?, Some(&request)).await?)
+    let path = route(ctx, node, "resolve").await? + &audience::search_query(ctx).await?;
+    decode(&call(ctx, Method::POST, &path, Some(&request)).await?)
 }
 
 async fn route(ctx: &Context, node: &str, operation: &str) -> Result<String> {
     Ok(Scope::of(ctx).await?.node_path(node, &format!("images/{operation}")))
+}
+
+/// Posts a body that has credentials.
+pub async fn post_secretly<T: DeserializeOwned>(
+    ctx: &Context,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<T> {
+    decode(&call(ctx, Method::POST, path, Some(body)).await?)
 }
 
 /// Sends a request to an agent. Unlike other requests, its body is never logged, because it may hold credentials.

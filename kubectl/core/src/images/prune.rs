@@ -1,11 +1,12 @@
 //! Removes the builds that nothing uses.
 
-use super::catalog::{edit, read, stored_catalog};
+use super::Namespaces;
+use super::catalog::{edit, read, stored_catalogs};
 use crate::client::Http;
 use crate::context::Context;
 use crate::error::Result;
 use crate::scope::Scope;
-use rkube_api::extensions::images::{Catalog, UsedImages};
+use rkube_api::extensions::images::{Catalog, Catalogs, UsedImages};
 use rkube_api::object::{containers, list, text};
 use std::collections::BTreeSet;
 
@@ -25,21 +26,35 @@ const POD_SPECS: [(&str, &str, &str); 9] = [
 /// Removes the builds that no pod, workload or rollout revision names. Returns their names, or else their digests.
 pub async fn prune(ctx: &Context) -> Result<Vec<String>> {
     let stored = read(ctx).await?;
-    let before = stored_catalog(stored.as_ref())?;
+    let before = stored_catalogs(stored.as_ref())?;
     let used = used_images(ctx.http().await?, &Scope::of(ctx).await?).await?;
-    let unused = before.unused_builds(&used);
-    let remove = |catalog: &mut Catalog| {
-        for &digest in &unused {
+    let trusted = Namespaces::of(ctx).await?.trusted();
+    let mut unused = Vec::new();
+    for (owner, catalog) in before.iter() {
+        if owner.is_none_or(|owner| {
+            trusted.preferred.iter().chain(&trusted.lenders).any(|name| name == owner)
+        }) {
+            unused.extend(
+                catalog
+                    .unused_builds(&used)
+                    .into_iter()
+                    .map(|digest| (owner, digest, labels(catalog, digest))),
+            );
+        }
+    }
+    let remove = |catalogs: &mut Catalogs| {
+        for (owner, digest, old_labels) in &unused {
+            let catalog = catalogs.entry(*owner);
             // An image that was built or named again meanwhile is about to be used.
-            if labels(catalog, digest) == labels(&before, digest) {
+            if labels(catalog, digest) == *old_labels {
                 catalog.remove(digest);
             }
         }
     };
     edit(ctx, stored, remove).await?;
-    let after = stored_catalog(read(ctx).await?.as_ref())?;
-    let removed = unused.into_iter().filter(|digest| !after.images.contains_key(*digest));
-    let removed = BTreeSet::from_iter(removed.flat_map(|digest| labels(&before, digest)));
+    let mut after = stored_catalogs(read(ctx).await?.as_ref())?;
+    unused.retain(|(owner, digest, _)| !after.entry(*owner).images.contains_key(*digest));
+    let removed = BTreeSet::from_iter(unused.into_iter().flat_map(|(.., labels)| labels));
     Ok(removed.into_iter().cloned().collect())
 }
 

@@ -96,7 +96,7 @@ impl Exchange<'_> {
         let mut edits = Edits::default();
         self.check_host()?;
         self.check_certificate(&mut edits)?;
-        self.check_redirects()?;
+        self.check_redirects(&head.headers)?;
         self.check_url_redirects(&head.method)?;
         if is_preflight {
             return Ok(empty(StatusCode::NO_CONTENT));
@@ -196,11 +196,15 @@ impl Exchange<'_> {
             && self.variables.request_uri.starts_with(CHALLENGE_PATH)
     }
 
-    fn check_redirects(&self) -> Step {
+    fn check_redirects(&self, headers: &HeaderMap) -> Step {
         let redirects = &self.options.redirects;
+        let (namespace, _) = &self.routing.table.ingresses[self.route.ingress];
+        // Behind another proxy that ends TLS, a redirect would loop. A client that forges the header exposes only itself.
+        let is_secure = self.client.is_secure || crate::client::reports_tls(headers) == Some(true);
         let needs_https = redirects.force_https
-            || redirects.to_https && self.routing.table.has_certificate(self.variables.host);
-        if needs_https && !self.client.is_secure && !self.is_acme_challenge() {
+            || redirects.to_https
+                && self.routing.table.has_certificate(self.variables.host, namespace);
+        if needs_https && !is_secure && !self.is_acme_challenge() {
             return Err(self.redirect_to_https());
         }
         let app_root = redirects
@@ -246,10 +250,10 @@ impl Exchange<'_> {
     }
 
     fn redirect_to_https(&self) -> Box<Reply> {
-        // The node's HTTPS port applies only if the client addressed the node's HTTP port, without NAT.
-        let is_direct =
-            self.variables.authority.ends_with(&format!(":{}", self.connection.socket.port));
-        let port = self.routing.https_port().filter(|port| is_direct && *port != 443);
+        let addressed =
+            self.variables.authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let port = self.routing.https_port_for(self.connection.socket, addressed.unwrap_or(80));
+        let port = port.filter(|port| *port != 443);
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
         let Variables { host, request_uri, .. } = self.variables;
         redirect(StatusCode::PERMANENT_REDIRECT, &format!("https://{host}{port}{request_uri}"))

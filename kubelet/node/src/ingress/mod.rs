@@ -13,6 +13,7 @@ mod runner;
 
 pub use client::{ProxyClient, RunningProxy};
 pub use process::{LOG_FLAGS, PROXY_COMMAND, kill_proxies};
+use rkube_api::extensions::docker::LOCALHOST_PORTS;
 
 use certificates::Secrets;
 use clap::Args;
@@ -165,10 +166,11 @@ async fn serve(
     tasks: &Tasks,
 ) {
     let mut classes = ListWatch::new(Api::<IngressClass>::all(client.clone()));
-    let [mut settings, mut acme_hosts] = [SETTINGS, acme::HOSTS].map(|(namespace, name)| {
-        let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
-        ListWatch::new(maps).fields(&format!("metadata.name={name}"))
-    });
+    let [mut settings, mut acme_hosts, mut localhost_ports] =
+        [SETTINGS, acme::HOSTS, LOCALHOST_PORTS].map(|(namespace, name)| {
+            let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
+            ListWatch::new(maps).fields(&format!("metadata.name={name}"))
+        });
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
     let begun = Instant::now();
     let mut retry_delay = CERTIFICATE_TIMEOUT;
@@ -182,6 +184,7 @@ async fn serve(
             event = classes.next() => wanted.take_class(event),
             event = settings.next() => wanted.take_settings(event),
             event = acme_hosts.next() => wanted.take_acme_hosts(event),
+            event = localhost_ports.next() => wanted.take_localhost_ports(event),
             () = secrets.next() => {}
             // The sender outlives this function.
             _ = known.updates.changed() => {}
@@ -242,6 +245,8 @@ struct Wanted {
     address: Option<Dual<IpAddr>>,
     /// The hosts with automatic certificates; `None` before the initial list.
     acme_hosts: Option<HashMap<String, acme::Host>>,
+    /// The TCP ports of [`LOCALHOST_PORTS`].
+    localhost_ports: Vec<(u16, u16)>,
     /// The load balancers that get the hosts which no rule names.
     balancers: BTreeMap<Socket, Name>,
     /// A cache, which is cleared on each change.
@@ -316,6 +321,18 @@ impl Wanted {
         self.served = None;
     }
 
+    fn take_localhost_ports(&mut self, event: Event<ConfigMap>) {
+        let entries = match event.applied() {
+            Ok(maps) => maps.into_iter().flat_map(|map| map.data).flatten(),
+            Err(error) => return tracing::debug!(%error, "failed to watch the ports on localhost"),
+        };
+        let parse = |(key, local): (String, String)| {
+            Some((key.strip_suffix(".TCP")?.parse().ok()?, local.parse().ok()?))
+        };
+        self.localhost_ports = entries.filter_map(parse).collect();
+        self.served = None;
+    }
+
     fn take_balancers(&mut self, balancers: BTreeMap<Socket, Name>) {
         if self.balancers != balancers {
             self.balancers = balancers;
@@ -340,6 +357,7 @@ impl Wanted {
                 ingresses: self.ingresses.values().filter(is_ours).cloned().collect(),
                 balancers: self.balancers.clone().into_iter().collect(),
                 acme_hosts: self.acme_hosts.clone().unwrap_or_default(),
+                localhost_ports: self.localhost_ports.clone(),
                 ..Routes::default()
             };
             if is_entrance && let Some(objects) = &self.gateways {

@@ -13,7 +13,7 @@ use crate::keyed_locks::KeyedLocks;
 use follower::Follower;
 use kube::Client;
 use rkube_api::extensions::images::{
-    Catalogs, Entry, SharedImage, copy_name, is_shared_reference, pod_reference, qualified,
+    Catalogs, Entry, Search, SharedImage, copy_name, is_shared_reference, pod_reference, qualified,
 };
 use rkube_cri::oci::{Descriptor, Platform};
 use rkube_cri::store::{ImageRecord, PlatformImage};
@@ -53,9 +53,25 @@ impl From<CriError> for Error {
 
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// On whose behalf a name is resolved.
+#[derive(Clone, Debug)]
+pub enum Viewer {
+    /// With its namespace.
+    Tenant(String),
+    Administrator(Search),
+}
+
 /// The name by which the runtime knows a shared image that was found as `name`.
 pub fn local_name(name: &str, image: &SharedImage) -> String {
     if image.is_private { pod_reference(Some(name), &image.digest) } else { qualified(name) }
+}
+
+/// Fails if an image was not found, and its reference cannot be pulled.
+pub fn required_if_shared(image: &str, found: Option<SharedImage>) -> Result<Option<SharedImage>> {
+    if found.is_none() && is_shared_reference(image) {
+        return Err(Error("the image is not among the shared images of this namespace or of the cluster; build it again".into()));
+    }
+    Ok(found)
 }
 
 /// The node's copies of shared images.
@@ -111,12 +127,7 @@ impl Sharing {
         namespace: Option<&str>,
         image: &str,
     ) -> Result<Option<SharedImage>> {
-        match self.latest().await?.find(namespace, image) {
-            None if is_shared_reference(image) => Err(Error(
-                "the image is not among the cluster's shared images; build it again".into(),
-            )),
-            found => Ok(found),
-        }
+        required_if_shared(image, self.latest().await?.find(namespace, image))
     }
 
     /// The latest catalogs, or the watched ones if the API server does not respond.

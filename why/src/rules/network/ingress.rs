@@ -15,7 +15,7 @@ use rkube_api::extensions::balancer::INGRESS_PORTS;
 use rkube_api::ingress::annotations::{BLOCKED_REASON, IGNORED_REASON, Scope};
 use rkube_api::ingress::{
     Annotations, CLOSED_PORTS, CONTROLLER, IMPLICIT_CLASSES, OLD_CLASS, class_of, is_canary, lost,
-    name_of, rules, serves_all_hosts,
+    name_of, redirect, rules, serves_all_hosts,
 };
 use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, number, text};
@@ -50,6 +50,7 @@ pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagno
         diagnosis.findings.extend(annotations(object, &ingress, &neighbors));
         diagnosis.findings.extend(ingress_secrets::credentials(cluster, object, &ingress));
         diagnosis.findings.extend(unserved_paths(object, &ingress, &neighbors));
+        diagnosis.findings.extend(missing_redirect(object));
         diagnosis.findings.extend(hosts_of_balancer(cluster, object, &ingress));
         diagnosis.findings.extend(crate::rules::node::firewalled_proxies(cluster));
     } else {
@@ -135,6 +136,22 @@ fn annotations(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<
         Finding::error("IngressBlocked", object, cause).part(format!("{namespace}/{name}")).remedy(remedy)
     });
     own.chain(others).collect()
+}
+
+fn missing_redirect(object: &Value) -> Option<Finding> {
+    redirect::is_missing(object).then(|| {
+        let choose = |action: &str, value: &str| {
+            let patch = json!({"metadata": {"annotations": {redirect::ANNOTATION: value}}});
+            Remedy::new(action).patch(object, &patch)
+        };
+        Finding::warning(
+            "HttpNotRedirected",
+            object,
+            "it has a certificate, but also serves its hosts over plain HTTP",
+        )
+        .remedy(choose("redirect HTTP to HTTPS", "true"))
+        .remedy(choose("keep HTTP for the clients that need it", "false"))
+    })
 }
 
 /// Reports resource backends, canaries without a primary Ingress, and paths that an older Ingress serves.

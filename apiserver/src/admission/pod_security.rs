@@ -4,14 +4,14 @@
 //! `enforce` level. `audit` adds the violations to the audit event. An update that makes a namespace stricter returns
 //! warnings about the existing pods that violate the new level.
 
-mod checks;
-
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use super::lifecycle::namespace_key;
 use crate::admission::PluginContext;
-use checks::{
-    LATEST, Level, Minor, SECCOMP_CONTAINER_ANNOTATION_PREFIX, SECCOMP_POD_ANNOTATION, violations,
+use rkube_api::pod_security::{
+    ENFORCE, LATEST, LOOPBACK_PORTS, Level, Minor, POD_TEMPLATE_PATHS,
+    SECCOMP_CONTAINER_ANNOTATION_PREFIX, SECCOMP_POD_ANNOTATION, Violation, confines, describe,
+    violations, without_loopback_ports,
 };
 use rkube_api::{ApiError, FieldError};
 use rkube_store::{Scope, View};
@@ -20,18 +20,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
-/// Workload resources, each with the JSON pointer of its pod template.
-const POD_TEMPLATE_PATHS: [(&str, &str); 8] = [
-    ("daemonsets", "/spec/template"),
-    ("deployments", "/spec/template"),
-    ("jobs", "/spec/template"),
-    ("podtemplates", "/template"),
-    ("replicasets", "/spec/template"),
-    ("replicationcontrollers", "/spec/template"),
-    ("statefulsets", "/spec/template"),
-    ("cronjobs", "/spec/jobTemplate/spec/template"),
-];
-
 /// The maximum number of existing pods checked when a namespace's labels change, as in upstream.
 const MAX_PODS_CHECKED: usize = 3000;
 
@@ -98,6 +86,11 @@ pub fn enforced_violation(view: &View, namespace: &str, pod: &Value) -> Option<S
     Policy::enforce(&namespace_labels(view, namespace)?).violation(pod)
 }
 
+/// Whether a namespace keeps its users from the nodes.
+pub fn is_confined(view: &View, namespace: &str) -> bool {
+    namespace_labels(view, namespace).is_some_and(|labels| confines(labels[ENFORCE].as_str()))
+}
+
 /// The JSON pointer of the pod template, if the object is a workload.
 fn template(a: &Attributes<'_>) -> Option<&'static str> {
     let built_in = matches!(a.kind.group.as_str(), "" | "apps" | "batch");
@@ -122,22 +115,35 @@ fn namespace_labels(view: &View, namespace: &str) -> Option<Value> {
 struct Policy {
     level: Level,
     minor: Minor,
+    allows_loopback_ports: bool,
 }
 
 impl Policy {
+    fn new(level: Level, minor: Minor, labels: &Value) -> Self {
+        Policy { level, minor, allows_loopback_ports: labels[LOOPBACK_PORTS] == "true" }
+    }
+
+    fn violations(&self, pod: &Value) -> Vec<Violation> {
+        if self.allows_loopback_ports {
+            violations(self.level, self.minor, &without_loopback_ports(pod))
+        } else {
+            violations(self.level, self.minor, pod)
+        }
+    }
+
     /// The enforced policy. An invalid level counts as `restricted`.
     fn enforce(labels: &Value) -> Self {
         let level = match label(labels, "enforce") {
             None => Level::Privileged,
             Some(word) => Level::parse(word).unwrap_or(Level::Restricted),
         };
-        Policy { level, minor: version(labels, "enforce-version").unwrap_or(LATEST) }
+        Policy::new(level, version(labels, "enforce-version").unwrap_or(LATEST), labels)
     }
 
     /// The policy whose violations are audited.
     fn audit(labels: &Value) -> Self {
         let level = label(labels, "audit").and_then(Level::parse).unwrap_or(Level::Privileged);
-        Policy { level, minor: version(labels, "audit-version").unwrap_or(LATEST) }
+        Policy::new(level, version(labels, "audit-version").unwrap_or(LATEST), labels)
     }
 
     /// The policy whose violations cause warnings. An invalid level counts as `privileged`.
@@ -145,19 +151,17 @@ impl Policy {
         let warn_version = version(labels, "warn-version");
         if let Some(word) = label(labels, "warn") {
             let level = Level::parse(word).unwrap_or(Level::Privileged);
-            return Policy { level, minor: warn_version.unwrap_or(LATEST) };
+            return Policy::new(level, warn_version.unwrap_or(LATEST), labels);
         }
         let enforced = label(labels, "enforce").and_then(Level::parse);
         let minor = warn_version.or_else(|| version(labels, "enforce-version")).unwrap_or(LATEST);
-        Policy { level: enforced.unwrap_or(Level::Privileged), minor }
+        Policy::new(enforced.unwrap_or(Level::Privileged), minor, labels)
     }
 
     /// Describes how a pod violates the policy: `"baseline:latest": host namespaces (hostNetwork=true)`.
     fn violation(&self, pod: &Value) -> Option<String> {
-        let found = violations(self.level, self.minor, pod);
-        let parts: Vec<String> =
-            found.iter().map(|(what, how)| format!("{what} ({how})")).collect();
-        (!parts.is_empty()).then(|| format!("\"{self}\": {}", parts.join(", ")))
+        let found = self.violations(pod);
+        (!found.is_empty()).then(|| format!("\"{self}\": {}", describe(&found)))
     }
 }
 
@@ -226,7 +230,7 @@ fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
     let mut alike: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for object in pods.iter().take(MAX_PODS_CHECKED) {
         let Ok(pod) = serde_json::from_slice::<Value>(&object.json()) else { continue };
-        let found = violations(policy.level, policy.minor, &pod);
+        let found = policy.violations(&pod);
         if !found.is_empty() {
             let reasons: Vec<&str> = found.iter().map(|(what, _)| *what).collect();
             let first = || (object.key.name.to_string(), 0);

@@ -1,12 +1,58 @@
 //! The checks of the Pod Security Standards, with upstream's order and messages. Pure.
 //!
 //! Policies and checks are versioned by Kubernetes release (1.N), so a namespace that pins a version is not affected
-//! when a later release adds checks. The annotations of [`rkube_api::extensions::docker`] count like the fields that they stand for.
+//! when a later release adds checks. The annotations of [`crate::extensions::docker`] count like the fields that they stand for.
 
-use rkube_api::extensions::docker::{Account, CONTAINER_OPTIONS, ContainerOptions};
+use crate::extensions::docker::{Account, CONTAINER_OPTIONS, ContainerOptions};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// The label of a namespace with the level that its pods must meet.
+pub const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+/// A label of a namespace: with `"true"`, its pods may have [ports on localhost](without_loopback_ports) at any level.
+pub const LOOPBACK_PORTS: &str = "rkube.dev/loopback-ports";
+/// The default ports of the API, of Raft and of the agent. A pod could take one while its process restarts.
+const RESERVED_PORTS: [i64; 3] = [6443, 2380, 10250];
+
+/// Workload resources, each with the JSON pointer of its pod template.
+pub const POD_TEMPLATE_PATHS: [(&str, &str); 8] = [
+    ("daemonsets", "/spec/template"),
+    ("deployments", "/spec/template"),
+    ("jobs", "/spec/template"),
+    ("podtemplates", "/template"),
+    ("replicasets", "/spec/template"),
+    ("replicationcontrollers", "/spec/template"),
+    ("statefulsets", "/spec/template"),
+    ("cronjobs", "/spec/jobTemplate/spec/template"),
+];
+
+/// Whether a value of [`ENFORCE`] keeps the users of a namespace from its nodes. An invalid one counts as `restricted`.
+pub fn confines(level: Option<&str>) -> bool {
+    level.is_some_and(|word| Level::parse(word) != Some(Level::Privileged))
+}
+
+/// A pod without its host ports on localhost. A node listens on those, so they take no traffic from another process.
+pub fn without_loopback_ports(pod: &Value) -> Value {
+    let is_harmless = |port: &Value| {
+        let is_reserved = RESERVED_PORTS.iter().any(|reserved| port["hostPort"] == *reserved);
+        matches!(port["hostIP"].as_str(), Some("127.0.0.1" | "::1")) && !is_reserved
+    };
+    let mut pod = pod.clone();
+    for list in ["/spec/containers", "/spec/initContainers"] {
+        for container in pod.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(Value::Array(ports)) = container.get_mut("ports") {
+                ports.retain(|port| !is_harmless(port));
+            }
+        }
+    }
+    pod
+}
+
+/// Joins violations as in `host namespaces (hostNetwork=true), …`.
+pub fn describe(violations: &[Violation]) -> String {
+    Vec::from_iter(violations.iter().map(|(what, how)| format!("{what} ({how})"))).join(", ")
+}
 
 /// A Pod Security Standards level, from least to most restrictive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,0 +1,160 @@
+//! Admission of the claims to hosts and shared networks. [`rkube_api::extensions::ownership`] has the guarantees.
+
+mod holders;
+mod sources;
+
+pub use holders::network_status;
+pub(super) use sources::Source;
+
+use super::PluginContext;
+use super::attributes::{Attributes, Operation};
+use super::chain::{Plugin, PluginFuture};
+use super::pod_security::is_confined;
+use crate::authz::{self, Authorizer};
+use crate::identity::Identity;
+use holders::Holders;
+use rkube_api::ApiError;
+use rkube_api::extensions::ownership::Claim;
+use rkube_api::object::list;
+use rkube_store::{Scope, View};
+
+pub struct NameOwnership;
+
+impl Plugin for NameOwnership {
+    fn name(&self) -> &'static str {
+        "NameOwnership"
+    }
+
+    fn handles(&self, a: &Attributes<'_>) -> bool {
+        matches!(a.operation, Operation::Create | Operation::Update)
+            && Source::of_request(a).is_some()
+    }
+
+    fn validate<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a Attributes<'_>,
+    ) -> PluginFuture<'a> {
+        Box::pin(async move {
+            let Some(source) = Source::of_request(a) else { return Ok(()) };
+            let view = context.storage.view();
+            let mut claims = source.claims(&view, &a.object);
+            if !claims.is_empty() && a.operation == Operation::Update {
+                let old = source.claims(&view, a.old);
+                let moves = a.object["spec"]["parentRefs"] != a.old["spec"]["parentRefs"];
+                claims.retain(|claim| moves || !old.contains(claim));
+            }
+            if claims.is_empty() {
+                return Ok(());
+            }
+            let request = Request { authorizer: &context.authorizer, a, source };
+            if request.is_exempt(&view) {
+                return request.warn_about_tenants(&view, &claims);
+            }
+            // A member that lags must not take a name for free.
+            let view = context.storage.fresh_view().await?;
+            request.check(&view, &claims)
+        })
+    }
+}
+
+struct Request<'a> {
+    authorizer: &'a Authorizer,
+    a: &'a Attributes<'a>,
+    source: Source,
+}
+
+/// Whether a user may create a resource in a namespace, or in all if it is empty.
+pub fn may_create(
+    authorizer: &Authorizer,
+    identity: &Identity,
+    (group, resource): (&str, &str),
+    namespace: &str,
+) -> bool {
+    let access = authz::Attributes {
+        is_resource: true,
+        verb: "create",
+        group,
+        resource,
+        namespace,
+        ..Default::default()
+    };
+    authorizer.decide(identity, &access).is_ok()
+}
+
+impl Request<'_> {
+    /// Controllers create pods for others, so the permissions of a pod's creator mean nothing.
+    fn may_write(&self, namespace: &str) -> bool {
+        let resource = (self.a.kind.group.as_str(), self.a.kind.plural.as_str());
+        self.source != Source::Pod
+            && may_create(self.authorizer, self.a.identity(), resource, namespace)
+    }
+
+    /// Whoever can create pods in a namespace that is not confined controls the nodes anyway.
+    fn is_exempt(&self, view: &View) -> bool {
+        match self.source {
+            Source::Pod => !is_confined(view, &self.a.namespace),
+            _ => self.may_write(""),
+        }
+    }
+
+    fn check(&self, view: &View, claims: &[Claim]) -> Result<(), ApiError> {
+        let namespace = self.a.namespace.as_str();
+        let own = Holders::read(view, claims, Some(namespace))?;
+        let is_admission = self.source == Source::Admissions;
+        let new = Vec::from_iter(
+            claims.iter().filter(|claim| is_admission || !own.includes(namespace, claim)),
+        );
+        if new.is_empty() {
+            return Ok(());
+        }
+        let mut holders = Holders::read(view, claims, None)?;
+        holders
+            .retain(|holder| self.source.competes_with(holder.source) && !self.is_parent(holder));
+        let may_write = |owner: &str| self.may_write(owner);
+        for claim in new {
+            let owner = if is_admission {
+                holders.owner(claim).filter(|owner| *owner != namespace && !may_write(owner))
+            } else {
+                None
+            };
+            if let Some(owner) = owner {
+                return Err(self.a.forbidden(format!(
+                    "{claim} belongs to the namespace {owner}, which alone can admit others"
+                )));
+            }
+            if let Some(owner) = holders.objector(namespace, claim, may_write) {
+                return Err(self.a.forbidden(claim.rejection(owner, namespace)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a holder is the only kind of parent that a route has. Its `allowedRoutes` are its consent.
+    fn is_parent(&self, holder: &holders::Holder) -> bool {
+        let parents = list(&self.a.object["spec"]["parentRefs"]);
+        holder.source.is_gateway()
+            && !parents.is_empty()
+            && parents.iter().all(|parent| parent["namespace"] == holder.namespace)
+    }
+
+    /// Tells a user who needs no consent that a tenant already gets requests for a host.
+    fn warn_about_tenants(&self, view: &View, claims: &[Claim]) -> Result<(), ApiError> {
+        if self.source == Source::Admissions || !matches!(claims[0], Claim::Host(_)) {
+            return Ok(());
+        }
+        let scope = Scope::all("namespaces");
+        let namespaces = view.range(&scope, None).map(|object| object.key.name.to_string());
+        for tenant in namespaces.filter(|name| *name != self.a.namespace && is_confined(view, name))
+        {
+            let holders = Holders::read(view, claims, Some(&tenant))?;
+            let shared = claims.iter().filter(|claim| holders.includes(&tenant, claim));
+            self.a.cx.warn(shared.map(|claim| {
+                format!(
+                    "the namespace {tenant} also routes {claim}, and gets its visitors' cookies"
+                )
+            }));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,76 @@
+//! Checks the networks that a project shares with others, and finds what these impose on it.
+
+use crate::session::Session;
+use futures::future::try_join_all;
+use rkube_api::extensions::ownership::{Claim, NetworkStatus, Restrictions};
+use rkube_api::extensions::tenancy;
+use rkube_compose_planner::model::Network;
+use rkube_compose_planner::{Model, names};
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_why::remedy::command;
+use std::collections::BTreeMap;
+
+/// The shared networks of a project whose status is known.
+pub struct Shared<'a>(Vec<(&'a Network, NetworkStatus)>);
+
+/// `None`, after a warning, if the server is too old to know, or the user may not ask.
+pub async fn status(session: &Session<'_>, network: &str) -> Result<Option<NetworkStatus>> {
+    let route = format!(
+        "projects/{}/networks/{}",
+        names::label_value(&session.project),
+        names::label_value(network)
+    );
+    match session.cluster().http().await?.get(&tenancy::path(&session.namespace, &route)).await {
+        Err(error) if error.is_not_found() || error.is_forbidden() => {
+            let cause = error.unprefixed();
+            session.ctx.io.warn(&format!(
+                "failed to check who else uses the network {network}, and how: {cause}"
+            ));
+            Ok(None)
+        }
+        status => serde_json::from_value(status?).map_err(|error| {
+            Error::msg(format!("failed to parse the status of the network {network}: {error}"))
+        }),
+    }
+}
+
+impl<'a> Shared<'a> {
+    pub async fn find(session: &Session<'_>, model: &'a Model) -> Result<Self> {
+        let networks = model.shared_networks();
+        let statuses =
+            try_join_all(networks.iter().map(|network| status(session, &network.name))).await?;
+        let known = networks
+            .into_iter()
+            .zip(statuses)
+            .filter_map(|(network, status)| Some((network, status?)));
+        Ok(Shared(known.collect()))
+    }
+
+    pub fn restrictions(&self) -> BTreeMap<String, Restrictions> {
+        self.0.iter().map(|(network, status)| (network.name.clone(), status.restrictions)).collect()
+    }
+
+    pub fn check(&self, session: &Session<'_>) -> Result<()> {
+        let problems = self
+            .0
+            .iter()
+            .filter_map(|(network, status)| problem(&session.namespace, network, status));
+        Error::collect(problems.map(Error::msg).collect())
+    }
+}
+
+fn problem(namespace: &str, network: &Network, status: &NetworkStatus) -> Option<String> {
+    let name = &network.name;
+    if let Some(owner) = &status.rejected_by {
+        return Some(Claim::network(name).rejection(owner, namespace));
+    }
+    if network.external {
+        let create = command(namespace, "docker network create {}", &[name]);
+        return (!status.exists)
+            .then(|| format!("network {name} declared as external, but could not be found; create it with `{create}`"));
+    }
+    let stranger = status.stranger.as_ref()?;
+    Some(format!(
+        "the namespace {stranger} already uses the network {name}; choose another name, or set `external: true` to join it"
+    ))
+}
