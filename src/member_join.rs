@@ -35,7 +35,9 @@ pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<
         return Ok(());
     }
     let Some(token) = token else {
-        bail!("--join requires --token; create one with `rkube token create` on a member");
+        bail!(
+            "--join requires --token; create one with `rkube token create --role any` on a member"
+        );
     };
     check_start(config).await?;
     let response = request_membership(server, &token, config).await?;
@@ -106,7 +108,7 @@ async fn request_membership(
             Some(kube::Error::Api(status)) if status.code == 404 => {
                 anyhow::anyhow!("{operation}: that server's version does not support multiple members; upgrade it first")
             }
-            _ => token::join_error(error, operation, "rkube token create"),
+            _ => token::join_error(error, operation, "rkube token create --role any"),
         }
     })
 }

@@ -39,8 +39,7 @@ async fn create_and_print(args: &TokenCreateArgs) -> Result<()> {
             bail!("--node creates a node token and cannot be combined with --role any")
         }
         (Some(role), _) => role,
-        (None, Some(_)) => TokenRole::Node,
-        (None, None) => TokenRole::Any,
+        (None, _) => TokenRole::Node,
     };
     let seconds = args.ttl.as_secs();
     if seconds == 0 && !args.ttl.is_zero() {
@@ -54,12 +53,6 @@ async fn create_and_print(args: &TokenCreateArgs) -> Result<()> {
         "node": args.node.as_deref().unwrap_or_default(),
     });
     println!("{}", create(&client::admin(&args.admin).await?, &wanted).await?);
-    if args.role.is_none() && role == TokenRole::Any {
-        eprintln!(
-            "Anyone with this token can join the control plane and receive its keys. For nodes only: rkube \
-             token create --role node"
-        );
-    }
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub const SERVER: &str = "Examples:
   rkube server --config /etc/rkube/config.yaml";
 
 pub const AGENT: &str = "Examples:
-  # Join a cluster with a token from `rkube token create --role node`
+  # Join a cluster with a token from `rkube token create`
   rkube agent --server https://10.0.0.1:6443 --token TOKEN
 
   # Start a node that has already joined, with encrypted pod traffic
@@ -62,10 +62,10 @@ pub const INSTALL: &str = "Examples:
 
 pub const TOKEN: &str = "Examples:
   # Create a token for nodes that expires in one hour
-  rkube token create --role node --ttl 1h
+  rkube token create --ttl 1h
 
   # Create a token that also lets control plane members join
-  rkube token create
+  rkube token create --role any
 
   # Delete a token by the ID that `rkube token list` shows
   rkube token delete abc123";

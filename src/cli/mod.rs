@@ -297,7 +297,7 @@ pub struct PeerArgs {
     #[arg(long, env = "RKUBE_JOIN", value_name = "URL")]
     #[arg(help_heading = "High availability")]
     pub join: Option<String>,
-    /// Join token from `rkube token create`; required only for the first start with --join
+    /// Join token from `rkube token create --role any`; required only for the first start with --join
     #[arg(long, env = "RKUBE_TOKEN", hide_env_values = true)]
     #[arg(help_heading = "High availability")]
     pub token: Option<String>,
@@ -331,7 +331,7 @@ pub struct AgentArgs {
     /// because the agent discovers the others
     #[arg(long, required = true, value_delimiter = ',', env = "RKUBE_SERVER", value_name = "URL")]
     pub server: Vec<String>,
-    /// Join token from `rkube token create --role node`; required only for the first start
+    /// Join token from `rkube token create`; required only for the first start
     #[arg(long, env = "RKUBE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]

@@ -42,7 +42,7 @@ impl Server {
     pub fn start_members(count: usize) -> Vec<Self> {
         let (first, _) = Self::start();
         let token = Command::new(rkube())
-            .args(["token", "create", "--data-dir"])
+            .args(["token", "create", "--role=any", "--data-dir"])
             .arg(first.dir.path())
             .output()
             .expect("rkube token");

@@ -77,7 +77,7 @@ impl Machines {
         );
         run("sh", &["-ec", &script]).ok();
         machines.power_on('a');
-        machines.until('a', "rkube token create >token");
+        machines.until('a', "rkube token create --role any >token");
         for name in ['b', 'c'] {
             machines.power_on(name);
         }

@@ -121,6 +121,7 @@ const SHARDS: &[Shard] = &[
     Shard {
         name: "changes",
         groups: &[
+            ("isolation", OnMachines(network::isolation::TESTS)),
             ("host_changes", OnMachines(host_changes::REPAIRS)),
             ("host_changes", OnMachines(host_changes::REPORTS)),
             ("host_changes", OnMachines(host_changes::OPERATIONS)),

@@ -14,7 +14,7 @@ fn a_client_survives_its_member() {
     let flag = ["--api-address", address.as_str()];
     cluster.spawn(0, &flag);
     cluster.await_ready(0);
-    let token = cluster.token(0, &[]);
+    let token = cluster.token(0, &["--role=any"]);
     for member in 1..3 {
         let join = ["--join", &cluster.url(0), "--token", &token];
         cluster.spawn(member, &[&flag[..], &join].concat());

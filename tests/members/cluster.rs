@@ -58,7 +58,7 @@ impl Cluster {
     /// Joins members through the first one, sequentially, and waits until all are voters.
     pub fn join_all(&self, members: std::ops::Range<usize>) {
         let voters = members.end;
-        let token = self.token(0, &[]);
+        let token = self.token(0, &["--role=any"]);
         for member in members {
             self.spawn(member, &["--join", &self.url(0), "--token", &token]);
             self.await_ready(member);

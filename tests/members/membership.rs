@@ -106,7 +106,7 @@ fn assert_read_after_write(cluster: &Cluster) {
 fn invalid_joins_are_rejected() {
     let cluster = Cluster::start(3);
     let url = cluster.url(0);
-    let token = cluster.token(0, &[]);
+    let token = cluster.token(0, &["--role=any"]);
     let join_error = |member: usize, more: &[&str]| {
         let stderr = cluster.server_ends(member, more).fails();
         stderr.lines().last().unwrap_or_default().to_owned()
@@ -126,7 +126,7 @@ fn invalid_joins_are_rejected() {
     let wrong = format!("abcdef.{}:{hash}", "0".repeat(32));
     let error = join_error(2, &["--node-name", "m4", "--join", &url, "--token", &wrong]);
     assert!(error.contains("the join token is invalid or has expired"), "{error}");
-    let for_nodes = cluster.token(0, &["--role", "node"]);
+    let for_nodes = cluster.token(0, &[]);
     let error = join_error(2, &["--node-name", "m4", "--join", &url, "--token", &for_nodes]);
     assert!(error.contains("this token is for nodes only"), "{error}");
     let closed_port = format!("https://{}:1", cluster.net.address(0));
@@ -151,7 +151,7 @@ fn members_are_removed_and_replaced() {
     std::fs::remove_dir_all(cluster.data_dir(4)).unwrap();
     let output = cluster.rkube(0, &["member", "remove", "m5"]).ok();
     assert!(output.starts_with("member m5 (") && output.ends_with("removed\n"), "{output}");
-    let token = cluster.token(1, &[]);
+    let token = cluster.token(1, &["--role=any"]);
     cluster.spawn(4, &["--join", &cluster.url(1), "--token", &token]);
     cluster.await_ready(4);
 

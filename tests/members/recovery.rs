@@ -110,7 +110,7 @@ fn one_of_three_is_recovered() {
     for member in [0, 2] {
         std::fs::remove_dir_all(cluster.data_dir(member)).unwrap();
     }
-    let token = cluster.token(1, &[]);
+    let token = cluster.token(1, &["--role=any"]);
     for member in [0, 2] {
         cluster.spawn(member, &["--join", &cluster.url(1), "--token", &token]);
         cluster.await_ready(member);

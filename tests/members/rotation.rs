@@ -20,7 +20,7 @@ fn lost_member() {
     let cluster = Cluster::machines(4);
     cluster.bootstrap(0);
     cluster.join_all(1..3);
-    let first_token = cluster.token(0, &[]);
+    let first_token = cluster.token(0, &["--role=any"]);
     let rotate = |member, args: &[&str]| cluster.rkube(member, &[&["rotate"], args].concat());
     let file = |member, name: &str| cluster.data_dir(member).join("server").join(name);
     let read = |member, name: &str| std::fs::read_to_string(file(member, name)).unwrap();
@@ -43,7 +43,7 @@ fn lost_member() {
     cluster.rkube(0, &["member", "remove", "m3"]).ok();
     rotate(1, &["ca"]).ok();
     rotate(0, &["token-key"]).ok();
-    cluster.spawn(3, &["--join", &cluster.url(0), "--token", &cluster.token(0, &[])]);
+    cluster.spawn(3, &["--join", &cluster.url(0), "--token", &cluster.token(0, &["--role=any"])]);
     cluster.await_ready(3);
     cluster.await_voters(3);
     assert_eq!([0, 1, 3].map(|member| status(2, member)), [200; 3]);

@@ -21,12 +21,12 @@ pub enum TokenCommand {
 pub struct TokenCreateArgs {
     #[command(flatten)]
     pub admin: AdminArgs,
-    /// Role that the token may join as; defaults to any. A machine that joins as a member receives
+    /// Role that the token may join as; defaults to node. A machine that joins as a member receives
     /// the cluster's keys
     #[arg(long, value_enum)]
     pub role: Option<TokenRole>,
     /// Restrict the token to this node name. The node may then replace a live node of that name and
-    /// use a member's IP address. Implies --role node
+    /// use a member's IP address.
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Lifetime of the token, such as 90m or 1h30m; 0 means that it never expires

@@ -35,6 +35,9 @@ pub const INTERNAL_PREFIX: &str = "internal.";
 /// On the NetworkPolicy of a network: the address that its project declares for ports that name none.
 pub const HOST_BINDING: &str = "compose.rkube.dev/host-binding";
 
+/// The wildcard of a load balancer on a port of the proxy.
+pub const ALL_HOSTS: &str = "*";
+
 /// A name that all namespaces share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
@@ -68,6 +71,7 @@ impl Claim {
     /// Whether this claim includes all of another. Rules without a host get no request for another namespace's host.
     pub fn covers(&self, other: &Claim) -> bool {
         match (self, other) {
+            (Claim::Host(outer), Claim::Host(_)) if outer == ALL_HOSTS => true,
             (Claim::Host(outer), Claim::Host(inner)) if !outer.is_empty() => {
                 hostname::covers(outer, inner)
             }
@@ -82,6 +86,11 @@ impl Claim {
     /// Why `namespace` cannot have the name, and how it gets it.
     pub fn rejection(&self, owner: &str, namespace: &str) -> String {
         let (kind, name) = match self {
+            Claim::Host(host) if host == ALL_HOSTS => {
+                return format!(
+                    "the namespace {owner} has {self}; choose another port, or share it with the built-in proxy"
+                );
+            }
             Claim::Host(host) if host.is_empty() || host.starts_with('*') => {
                 ("host", format!("'{host}'"))
             }
@@ -99,6 +108,7 @@ impl fmt::Display for Claim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Claim::Host(host) if host.is_empty() => write!(f, "the route for all hosts"),
+            Claim::Host(host) if host == ALL_HOSTS => write!(f, "a site on the ports 80 and 443"),
             Claim::Host(host) => write!(f, "the host {host}"),
             Claim::Network(name) => write!(f, "the network {name}"),
         }

@@ -11,6 +11,7 @@ mod chain;
 mod claim_status;
 mod classes;
 mod dns_challenges;
+mod external_ips;
 mod foreign_settings;
 mod https_redirect;
 mod ingress_annotations;
@@ -149,6 +150,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(resize::PersistentVolumeClaimResize),
         Box::new(classes::RuntimeClass),
         Box::new(classes::DefaultIngressClass),
+        Box::new(external_ips::DenyServiceExternalIps),
         Box::new(https_redirect::DefaultHttpsRedirect),
         Box::new(ingress_annotations::IngressAnnotations),
         Box::new(ownership::NameOwnership),

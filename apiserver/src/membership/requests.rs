@@ -90,6 +90,9 @@ pub struct MemberRequest {
     pub level: u8,
     /// Its cluster-wide settings.
     pub settings: ClusterSettings,
+    /// Whether it is known to keep no audit log.
+    #[serde(default)]
+    pub lacks_audit: bool,
 }
 
 impl MemberRequest {
@@ -105,6 +108,7 @@ impl MemberRequest {
             version,
             level: rkube_store::ENTRY_VERSION,
             settings,
+            lacks_audit: config.audit.is_none(),
         }
     }
 
@@ -152,7 +156,7 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberResponse
     if check_token(&api.storage, request.headers()).await? != TokenRole::Any {
         return Err(ApiError::new(
             Reason::Forbidden,
-            "this token is for nodes only; create one for members with `rkube token create`",
+            "this token is for nodes only; create one for members with `rkube token create --role any`",
         ));
     }
     let body = body::read(request.into_body()).await?;
@@ -160,6 +164,11 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberResponse
         ApiError::bad_request(format!("failed to decode the member join request: {e}"))
     })?;
     check(&joining, &ClusterSettings::of(&api.config)).map_err(ApiError::bad_request)?;
+    if joining.lacks_audit && api.config.audit.is_some() {
+        return Err(ApiError::bad_request(
+            "the cluster keeps an audit log, so all members need --audit-policy-file",
+        ));
+    }
     if api.peers.get().is_none() {
         return Err(ApiError::new(
             Reason::ServiceUnavailable,

@@ -13,6 +13,7 @@ async fn token(h: &Harness, request: &Value) -> String {
 
 fn request(h: &Harness) -> MemberRequest {
     MemberRequest {
+        lacks_audit: true,
         name: "m2".into(),
         peer_address: "192.0.2.2:2380".into(),
         api_url: "https://192.0.2.2:6443".into(),

@@ -138,7 +138,7 @@ async fn request(
     let body = serde_json::json!({"nodeName": node_name, "addresses": addresses, "csr": csr});
     let response = post(server, token, ca, "/rkube/v1/join", &body).await;
     let context = format!("failed to join the cluster at {server} as {node_name}");
-    response.map_err(|error| join_error(error, context, "rkube token create --role node"))
+    response.map_err(|error| join_error(error, context, "rkube token create"))
 }
 
 /// The node's client configuration, with a placeholder for the server URL.

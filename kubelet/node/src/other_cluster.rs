@@ -61,7 +61,7 @@ impl<'a> OtherCluster<'a> {
         tracing::error!(
             "{server} belongs to a different cluster than the one this node joined (its certificate \
              authority is {claimed}): the cluster was recreated or restored from a snapshot. To join it, \
-             run `rkube token create --role node` there, and restart this agent with --token TOKEN. \
+             run `rkube token create` there, and restart this agent with --token TOKEN. \
              Until then this node's pods keep running unchanged"
         );
         self.reported = claimed;

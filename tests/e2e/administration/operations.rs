@@ -18,6 +18,7 @@ pub const TESTS: &[StandaloneTest] = &[
     ("up_stops_containers_with_their_grace_periods", up_stops_gracefully),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
     ("compose_project_is_taken_over (make test-upgrade)", compose_project),
+    ("compose_projects_keep_what_they_share (make test-upgrade)", shared_by_projects),
 ];
 
 const SERVER: &str = "rkube server --no-agent --advertise-address=10.9.0.1";
@@ -36,7 +37,7 @@ fn start_detached(machine: &Machine, command: &str) {
 /// Returns the command of the agent, whose node is named `n`.
 fn start_server_and_agent(machine: &Machine) -> String {
     start_detached(machine, SERVER);
-    until(machine, "rkube token create >token");
+    until(machine, "rkube token create --role any >token");
     let agent = format!("{AGENT} --node-name=n --token=$(cat token)");
     start_detached(machine, &agent);
     agent
@@ -58,7 +59,7 @@ fn years() {
     set_clock("+0");
     // A clock jump makes the node look unreachable briefly, and a second jump in that window would evict its pods.
     start(&format!("{SERVER} --node-name=first --default-unreachable-toleration-seconds=99999999"));
-    until(&machine, "rkube token create >token");
+    until(&machine, "rkube token create --role any >token");
     start(&format!("{AGENT} --node-name=n --token=$(cat token)"));
     let second = format!(
         "{SERVER} --node-name=second --data-dir=second --secure-port=7443 --peer-port=2381"
@@ -353,7 +354,10 @@ fn upgraded() {
     let at = |n: usize| format!("rkubectl --server=https://10.9.0.1:{}", 6443 + n % 3);
     for (n, (name, command)) in parts.iter().enumerate() {
         start(&earlier, name, command);
-        until(&machine, &format!("{} get namespaces && rkube token create >token", at(n)));
+        until(
+            &machine,
+            &format!("{} get namespaces && rkube token create --role any >token", at(n)),
+        );
     }
     machine.apply_pod();
     let container = machine.container_after("");
@@ -486,6 +490,40 @@ services:
         assert_eq!(each("rkubectl compose exec $s ls /data"), "db\njob\nstopped\n", "{command}");
     }
     assert_eq!(machine.shell("rkubectl compose down -v; rkubectl get pvc -n old -o name").ok(), "");
+    stop_up(&machine);
+}
+
+/// Under the earlier release, a tenant has joined a network and a host of an administrator's project, and runs its build.
+fn shared_by_projects() {
+    let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
+    let machine = Machine::start();
+    let files = r#"mkdir front; echo 'FROM registry.rkube.local/web:1' >front/Dockerfile
+        route='domains: [site.test], port: 8080, https: false'
+        echo "{services: {web: {build: ., networks: [both], stop_signal: KILL, x-rkube: {$route}}},
+          networks: {both: {external: true}}}" >front/compose.yaml
+        echo "{services: {api: {image: front-web, networks: [both], stop_signal: KILL, x-rkube: {$route, path: /cgi-bin}}},
+          networks: {both: {external: true}}}" >back.yaml"#;
+    machine.shell(files).ok();
+    let (front, back) =
+        ("compose -f front/compose.yaml", "--kubeconfig tenant.yaml compose -p back -f back.yaml");
+    start_up(&machine, &earlier);
+    let deploy = format!(
+        "k={earlier}ctl; $k {front} up --wait; $k create namespace back
+        $k label namespace back pod-security.kubernetes.io/enforce=baseline
+        $k user create tenant -n back --role edit >tenant.yaml; $k {back} up --wait
+        $k create ingress old --class nginx --rule='old.test/*=web:80,tls=old'"
+    );
+    machine.shell(&deploy).ok();
+    stop_up(&machine);
+    start_up(&machine, "rkube");
+    for command in ["start", "up --wait --build --force-recreate"] {
+        machine.shell(&format!("rkubectl {front} {command}; rkubectl {back} {command}")).ok();
+        until(&machine, &format!("rkubectl {back} exec -T api wget -T 2 -qO- web:8080"));
+        until(&machine, &format!("rkubectl {front} exec -T web wget -T 2 -qO- api:8080"));
+        until(&machine, "curl -fs --noproxy '*' -H 'host: site.test' localhost | grep 'from web-'");
+    }
+    machine.shell("rkubectl annotate ingress old edited=yes; rkubectl why ingress/old | grep 'over plain HTTP'").ok();
+    machine.shell("curl -sI --noproxy '*' -H 'host: old.test' localhost | grep ' 503 '").ok();
     stop_up(&machine);
 }
 

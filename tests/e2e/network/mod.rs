@@ -9,6 +9,7 @@ pub mod firewalls;
 pub mod gateway;
 pub mod ingress;
 pub mod ingress_load;
+pub mod isolation;
 pub mod pod_network;
 pub mod policies;
 pub mod pool;

@@ -37,25 +37,36 @@ impl Plugin for NameOwnership {
     ) -> PluginFuture<'a> {
         Box::pin(async move {
             let Some(source) = Source::of_request(a) else { return Ok(()) };
-            let view = context.storage.view();
-            let mut claims = source.claims(&view, &a.object);
-            if !claims.is_empty() && a.operation == Operation::Update {
-                let old = source.claims(&view, a.old);
-                let moves = a.object["spec"]["parentRefs"] != a.old["spec"]["parentRefs"];
-                claims.retain(|claim| moves || !old.contains(claim));
+            if source == Source::Aliases {
+                admit(context, a, Source::ExclusivePort).await?;
             }
-            if claims.is_empty() {
-                return Ok(());
-            }
-            let request = Request { authorizer: &context.authorizer, a, source };
-            if request.is_exempt(&view) {
-                return request.warn_about_tenants(&view, &claims);
-            }
-            // A member that lags must not take a name for free.
-            let view = context.storage.fresh_view().await?;
-            request.check(&view, &claims)
+            admit(context, a, source).await
         })
     }
+}
+
+async fn admit(
+    context: &PluginContext,
+    a: &Attributes<'_>,
+    source: Source,
+) -> Result<(), ApiError> {
+    let view = context.storage.view();
+    let mut claims = source.claims(&view, &a.object);
+    if !claims.is_empty() && a.operation == Operation::Update {
+        let old = source.claims(&view, a.old);
+        let moves = a.object["spec"]["parentRefs"] != a.old["spec"]["parentRefs"];
+        claims.retain(|claim| moves || !old.contains(claim));
+    }
+    if claims.is_empty() {
+        return Ok(());
+    }
+    let request = Request { authorizer: &context.authorizer, a, source };
+    if request.is_exempt(&view) {
+        return request.warn_about_tenants(&view, &claims);
+    }
+    // A member that lags must not take a name for free.
+    let view = context.storage.fresh_view().await?;
+    request.check(&view, &claims)
 }
 
 struct Request<'a> {
@@ -102,8 +113,11 @@ impl Request<'_> {
         let namespace = self.a.namespace.as_str();
         let own = Holders::read(view, claims, Some(namespace))?;
         let is_admission = self.source == Source::Admissions;
+        let needs_more_than_holding = is_admission || self.source == Source::ExclusivePort;
         let new = Vec::from_iter(
-            claims.iter().filter(|claim| is_admission || !own.includes(namespace, claim)),
+            claims
+                .iter()
+                .filter(|claim| needs_more_than_holding || !own.includes(namespace, claim)),
         );
         if new.is_empty() {
             return Ok(());

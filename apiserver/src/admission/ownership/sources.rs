@@ -2,12 +2,17 @@
 
 use crate::admission::Attributes;
 use crate::storage::graph::Graph;
-use rkube_api::extensions::compose::SHARED_NETWORK;
+use k8s_openapi::api::core::v1::Service;
+use rkube_api::extensions::balancer;
+use rkube_api::extensions::compose::{PROJECT, SHARED_NETWORK};
 use rkube_api::extensions::docker::{NETWORK_ALIASES, NetworkAliases};
-use rkube_api::extensions::ownership::{ADMISSIONS, Claim, NETWORK_PREFIX, STORED_NETWORK};
+use rkube_api::extensions::ownership::{
+    ADMISSIONS, ALL_HOSTS, Claim, NETWORK_PREFIX, STORED_NETWORK,
+};
 use rkube_api::gateway::{self, Kind};
 use rkube_api::object::{annotation, fields, list, name, text};
-use rkube_store::{Object, View};
+use rkube_store::{Key, Object, View};
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -23,10 +28,15 @@ pub enum Source {
     Pod,
     /// A Service with names on a network. The network may be a private one, whose name other namespaces can have too.
     Aliases,
+    /// A load balancer that would take a port from the proxy.
+    ExclusivePort,
+    /// A project's own proxy. It gets the hosts that no rule names, so any new rule can take one of its sites.
+    SharedPort,
 }
 
 impl Source {
-    const OF_HOSTS: [Source; 6] = [
+    const OF_HOSTS: [Source; 7] = [
+        Source::SharedPort,
         Source::Admissions,
         Source::Ingress,
         Source::Gateway(Kind::Gateway),
@@ -79,7 +89,7 @@ impl Source {
             Source::Gateway(kind) => kind.definition(),
             Source::Policy => "networkpolicies.networking.k8s.io".into(),
             Source::Pod => "pods".into(),
-            Source::Aliases => "services".into(),
+            Source::Aliases | Source::ExclusivePort | Source::SharedPort => "services".into(),
         }
     }
 
@@ -90,6 +100,7 @@ impl Source {
             Source::Admissions => &*object.key.name == ADMISSIONS,
             Source::StoredNetwork => labels.any(|key| key == STORED_NETWORK),
             Source::Pod => labels.any(|key| key.starts_with(SHARED_NETWORK)),
+            Source::SharedPort => labels.any(|key| key == PROJECT),
             _ => true,
         }
     }
@@ -124,6 +135,11 @@ impl Source {
             }
             Source::Policy => networks(&spec["podSelector"]["matchLabels"]),
             Source::Pod => networks(&object["metadata"]["labels"]),
+            Source::ExclusivePort | Source::SharedPort => {
+                let shares = shares_proxy_port(view, object);
+                let is_claimed = shares == Some(self == Source::SharedPort);
+                is_claimed.then(|| Claim::Host(ALL_HOSTS.into())).into_iter().collect()
+            }
             Source::Aliases => {
                 // The nodes ignore a malformed annotation.
                 let aliases: NetworkAliases =
@@ -133,6 +149,26 @@ impl Source {
         };
         claims.into_iter().collect()
     }
+}
+
+/// Whether the proxy may share the port; `None` unless the Service is a load balancer for port 80 or 443 of the nodes.
+fn shares_proxy_port(view: &View, object: &Value) -> Option<bool> {
+    let spec = &object["spec"];
+    let is_of_proxy =
+        |port: &Value| port["protocol"] == "TCP" && (port["port"] == 80 || port["port"] == 443);
+    if spec["type"] != "LoadBalancer"
+        || !spec["loadBalancerClass"].is_null()
+        || !list(&spec["ports"]).iter().any(is_of_proxy)
+    {
+        return None;
+    }
+    let (namespace, name) = balancer::SETTINGS;
+    let settings = view.get(&Key::new("configmaps", namespace, name));
+    let settings = settings.and_then(|stored| serde_json::from_slice(&stored.json()).ok());
+    let uses_nodes = balancer::Settings::read(settings.as_ref()).pool.is_none();
+    uses_nodes.then(|| {
+        Service::deserialize(object).is_ok_and(|service| balancer::can_share_ports(&service))
+    })
 }
 
 fn networks(labels: &Value) -> BTreeSet<Claim> {
