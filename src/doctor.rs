@@ -60,7 +60,13 @@ fn setup(args: &DoctorArgs) -> Result<(&'static str, Setup)> {
     {
         return Ok(("the installed service", setup));
     }
-    Ok(match args.purpose.unwrap_or(Purpose::Up) {
+    // The nodes of `rkube up` have directories of their own.
+    let of_directory = match ["agent", "server"].map(|name| dir.join(name).exists()) {
+        [true, true] => Purpose::Server,
+        [true, false] => Purpose::Agent,
+        [false, _] => Purpose::Up,
+    };
+    Ok(match args.purpose.unwrap_or(of_directory) {
         Purpose::Up => ("`rkube up`", up(Nodes::Namespaces { has_registry: false })),
         Purpose::Simulate => ("`rkube up --simulate`", up(Nodes::Simulated)),
         Purpose::Server => ("`rkube server`", service(Role::Server, &[])?),

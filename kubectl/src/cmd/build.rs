@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use futures::StreamExt;
+use rkube_api::extensions::images::names_registry;
 use rkube_dockerfile::Network;
 use rkube_dockerfile::protocol::{CacheUsage, ExtraHost};
 use rkube_kubectl_core::build::{
@@ -118,7 +119,17 @@ enum Action {
 
 /// Builds an image, and prints the reference with which a pod runs it.
 pub async fn build(ctx: &Context, args: &BuildArgs) -> Result<()> {
-    let built = build::build(ctx, &options(ctx, args)?).await?;
+    let options = options(ctx, args)?;
+    let built = build::build(ctx, &options).await?;
+    let may_surprise = options.audience == Audience::ByName && !args.push && !args.quiet;
+    if let Some(tag) = args.tag.iter().find(|tag| may_surprise && names_registry(tag))
+        && Scope::of(ctx).await? == Scope::Cluster
+    {
+        let namespace = ctx.namespace().await?;
+        ctx.io.note(format!(
+            "Manifests outside the namespace {namespace} get {tag} from its registry; --push or --cluster-wide gives them this build."
+        ));
+    }
     if let Some(path) = &args.iidfile {
         std::fs::write(path, &built.id)
             .map_err(|e| Error::msg(format!("failed to write {path:?}: {e}")))?;

@@ -518,8 +518,8 @@ fn shared_by_projects() {
     start_up(&machine, "rkube");
     for command in ["start", "up --wait --build --force-recreate"] {
         machine.shell(&format!("rkubectl {front} {command}; rkubectl {back} {command}")).ok();
-        until(&machine, &format!("rkubectl {back} exec -T api wget -T 2 -qO- web:8080"));
-        until(&machine, &format!("rkubectl {front} exec -T web wget -T 2 -qO- api:8080"));
+        until(&machine, &format!("rkubectl {back} exec -T api timeout 2 wget -qO- web:8080"));
+        until(&machine, &format!("rkubectl {front} exec -T web timeout 2 wget -qO- api:8080"));
         until(&machine, "curl -fs --noproxy '*' -H 'host: site.test' localhost | grep 'from web-'");
     }
     machine.shell("rkubectl annotate ingress old edited=yes; rkubectl why ingress/old | grep 'over plain HTTP'").ok();

@@ -40,6 +40,7 @@ fn site() -> String {
 pub fn caddy_service() -> String {
     format!(
         "{IMAGE}, user: root, restart: always, ports: ['80:80', '443:443'], tmpfs: [/host/mnt],
+          x-rkube: {{share_ports: true}},
           volumes: ['/:/host:ro', './Caddyfile:/host/mnt/Caddyfile:ro'],
           entrypoint: [env, HOME=/mnt, chroot, /host, {PROXIES}/caddy, run, --config, /mnt/Caddyfile]"
     )

@@ -1,19 +1,23 @@
 //! `compose up` reports a site as published only if it works, and finds conflicts before it changes anything.
 
+use super::private_registry::PrivateRegistry;
 use crate::Test;
 use crate::cluster::Cluster;
+use crate::cluster::demo_images;
 use crate::docker::compose_project::{Project, assert_has};
 use crate::network::ingress::{curl, nodes, site_page};
+use crate::run::run;
 use crate::run::{eventually, finish};
+use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     ("a published site responds at once, and a release that crashes is rolled back", releases),
     ("up names the wrong port of a route", wrong_port),
-    ("a domain has one owner, and so have the ports 80 and 443 with mode host", conflicts),
+    ("a domain has one owner, and so have the ports 80 and 443", conflicts),
     ("up warns of a port that a process of a node keeps", taken_port),
     ("a port with mode host shows the client's address", client_address),
     ("each container resolves by its name and its host name", names),
-    ("an up without changes renews the credentials for the registry", credentials),
+    ("a login is stored only if it is needed, and only for the nodes", credentials),
 ];
 
 const IMAGE: &str = "image: registry.rkube.local/web:1";
@@ -81,9 +85,7 @@ fn taken_port(cluster: &Cluster) {
 fn conflicts(cluster: &Cluster) {
     let live = Project::new(cluster, "live", &site("environment: {GREETING: Live}"));
     let staging = Project::new(cluster, "staging", &site("environment: {GREETING: Staging}"));
-    let ports =
-        "[{published: 80, target: 8080, mode: host}, {published: 443, target: 8080, mode: host}]";
-    let proxy = format!("services: {{proxy: {{{IMAGE}, ports: {ports}}}}}");
+    let proxy = format!("services: {{proxy: {{{IMAGE}, ports: ['80:8080', '443:8080']}}}}");
     let edge = Project::new(cluster, "edge", &proxy);
     let assert_rejected = |project: &Project, cause: &str| {
         for command in ["up -d --dry-run", "up -d"] {
@@ -154,20 +156,48 @@ fn names(cluster: &Cluster) {
 }
 
 fn credentials(cluster: &Cluster) {
+    let registry = PrivateRegistry::start(cluster);
+    registry.trust(cluster);
+    let host = &registry.address;
+    let private = format!("{host}/private:1");
+    let source = format!("oci:{}/web_1", demo_images().display());
+    let target = format!("docker://{private}");
+    run(
+        "skopeo",
+        &["copy", "-q", "--dest-tls-verify=false", "--dest-creds=ann:secret", &source, &target],
+    )
+    .ok();
     let project = Project::new(cluster, "tokens", &format!("services: {{web: {{{IMAGE}}}}}"));
-    let up_with = |auths: &str| {
-        project.file("config.json", &format!(r#"{{"auths": {{{auths}}}}}"#));
-        finish(project.command(&["up", "-d"]).env("DOCKER_CONFIG", project.dir.path()), "up").ok();
-        let template = r#"go-template={{range .items}}{{index .data ".dockerconfigjson" | base64decode}}{{end}}"#;
+    // It stands for `ann:secret`.
+    let login = json!({"auth": "YW5uOnNlY3JldA=="});
+    let logins = json!({"auths": {host: login, "registry.rkube.local": login}});
+    let up_with = |config: &Value| {
+        project.file("config.json", &config.to_string());
+        finish(project.command(&["up", "--wait"]).env("DOCKER_CONFIG", project.dir.path()), "up")
+            .ok();
+        let template =
+            "go-template={{range .items}}{{range .data}}{{base64decode .}}{{end}}{{end}}";
         let stored = cluster.rkubectl(&["-n", "tokens", "get", "secrets", "-o", template]).ok();
+        assert!(!stored.contains("YW5uOnNlY3JldA"), "{stored}");
         (stored, project.compose("ps -q").ok())
     };
-    // These stand for `u:old` and `u:new`.
-    let [old, new] = ["dTpvbGQ=", "dTpuZXc="];
-    let (stored, pod) = up_with(&format!(r#""registry.rkube.local": {{"auth": "{old}"}}"#));
-    assert_has(&stored, &[old]);
-    let renewed = up_with(&format!(r#""registry.rkube.local": {{"auth": "{new}"}}"#));
-    assert_eq!(renewed, (stored.replace(old, new), pod));
-    assert_eq!(up_with(""), renewed, "a user without credentials removes none");
-    project.progress("down");
+    assert_eq!(up_with(&logins).0, "");
+
+    // The other nodes pull the image themselves.
+    project.write(&format!(
+        "services: {{all: {{image: '{private}', stop_signal: KILL, deploy: {{mode: global}}}}}}"
+    ));
+    let sealed = up_with(&logins);
+    assert_has(&sealed.0, &[&format!("{host}/private")]);
+    assert_eq!(up_with(&logins), sealed);
+    assert_eq!(up_with(&json!({})), sealed, "a user without credentials removes none");
+
+    let secret = project.names("secret");
+    let of_earlier_release =
+        json!({"data": null, "stringData": {".dockerconfigjson": logins.to_string()}});
+    cluster
+        .rkubectl(&["-n", "tokens", "patch", secret.trim(), "-p", &of_earlier_release.to_string()])
+        .ok();
+    assert_has(&up_with(&json!({})).0, &[&format!("{host}/private")]);
+    project.progress("down --remove-orphans -t 0");
 }

@@ -60,7 +60,15 @@ impl<'a> Fixture<'a> {
         std::fs::write(context.join("version"), version).unwrap();
         let dockerfile = "FROM registry.rkube.local/web:1\nCOPY version /\n";
         std::fs::write(context.join("Dockerfile"), dockerfile).unwrap();
-        let args = ["build", "--node", node, "-t", &self.image, context.to_str().unwrap()];
+        let args = [
+            "build",
+            "--cluster-wide",
+            "--node",
+            node,
+            "-t",
+            &self.image,
+            context.to_str().unwrap(),
+        ];
         self.rkubectl(&[&args, flags].concat())
     }
 
@@ -354,7 +362,16 @@ fn push(cluster: &Cluster) {
     let dockerfile = format!("FROM {address}/team/pushed@{}\nCOPY version /again\n", digest.trim());
     std::fs::write(context.join("Dockerfile"), dockerfile).unwrap();
     let child = format!("{address}/other/child:1");
-    test.rkubectl(&["build", "--node", builder, "--push", "-t", &child, context.to_str().unwrap()])
-        .ok();
+    test.rkubectl(&[
+        "build",
+        "--cluster-wide",
+        "--node",
+        builder,
+        "--push",
+        "-t",
+        &child,
+        context.to_str().unwrap(),
+    ])
+    .ok();
     test.rkube_image(&["remove", &child]).ok();
 }

@@ -149,9 +149,10 @@ fn neighbor_with_a_route(cluster: &Cluster) {
         }}
         visit 1
         nft insert rule $(nft list tables | grep -o 'ip rkube_up_.*') forward iifname lan accept
-        visit 10"
+        visit 3"
     );
-    assert_eq!(run("bash", &["-ec", &script]).ok(), "000 000 200 200 ");
+    // Without this machine's rule, the node still protects its pods.
+    assert_eq!(run("bash", &["-ec", &script]).ok(), "000 000 200 000 ");
 }
 
 /// Checks that a Service in an additional ServiceCIDR is reachable from pods and nodes, and leaves no route behind.

@@ -1,6 +1,8 @@
 # The steps of isolation.rs, which use the functions of volume_backups.sh.
 
 WEB=registry.rkube.local/web:1
+# A script for `sh -c`. The option -T crashes this build of Busybox.
+WGET='timeout 2 wget -qO- "$0" "$@" || { [ $? != 143 ] || echo timed out; exit 1; }'
 A=10.8.0.97 B=10.8.0.98 C=10.8.0.99 PUBLIC=198.51.100.7
 echo 'the passphrase of this test' >passphrase
 [ "${RKUBE_DATA_DIR##*/}" != a ] || export RKUBE_BACKUP_TO=$PWD/backups RKUBE_BACKUP_PASSPHRASE_FILE=$PWD/passphrase RKUBE_BACKUP_VOLUMES=false
@@ -36,7 +38,7 @@ compose() {
 # The tenant `shop` has pods only on b, so that the clients of a and c reach them through another node.
 deploy_all() {
     cp a/admin.kubeconfig admin.yaml
-    sed '/client-/d' admin.yaml | sed 's/user:$/user: {token: guess}/' | tee neighbor.yaml >outside.yaml
+    sed "/client-/d; s/127.0.0.1/$A/" admin.yaml | sed 's/user:$/user: {token: guess}/' | tee neighbor.yaml >outside.yaml
     for tenant in shop blog; do
         k create namespace $tenant
         k user create $tenant -n $tenant --role edit >$tenant.yaml
@@ -68,8 +70,7 @@ get() {
         while read -r route; do ip route replace $route; done <routes
         curl -fsS -m 2 $([ $actor = neighbor ] || echo --interface $PUBLIC) -H "$header" "http://$1"
         ;;
-    admin) compose admin payroll exec -T app wget -T 2 -qO- --header "$header" "http://$1" ;;
-    *) compose $actor $actor exec -T app wget -T 2 -qO- --header "$header" "http://$1" ;;
+    *) compose $actor "$(home)" exec -T app sh -c "$WGET" --header "$header" "http://$1" ;;
     esac
 }
 
@@ -98,7 +99,7 @@ home() { case $actor in shop | blog) echo $actor ;; *) echo payroll ;; esac; }
 # allowed ARGUMENTS...: the verdict of a command of $actor in their own namespace.
 allowed() { verdict 'forbidden|unauthorized|logged in|belongs to the namespace|No such image|violates PodSecurity' as $actor -n "$(home)" "$@"; }
 
-join_network() { allowed docker run --rm --network backend --entrypoint wget $WEB -T 5 -qO- db:8080; }
+join_network() { allowed docker run --rm --network backend --entrypoint wget $WEB -qO- db:8080; }
 route_path() { allowed create ingress login --rule='shop.test/login*=app:8080' --dry-run=server; }
 read_secret() { allowed get secret key -n shop; }
 run_build_of_tenant() {
@@ -120,8 +121,9 @@ take_traffic() {
 admissions() {
     project news "image: '$WEB', networks: [backend], x-rkube: {domains: [shop.test], path: /cgi-bin, port: 8080, https: false}" \
         'networks: {backend: {name: backend}}'
+    sed -i 's/{app:/{feed:/' news/compose.yaml
     rejects 'already exists' as blog docker network create backend
-    rejects 'rkubectl admit network backend blog -n shop' compose blog news up --wait
+    rejects 'rkubectl admit network backend blog -n shop' compose blog news -n blog up --wait
     rejects 'belongs to the namespace shop' as blog run member --image=$WEB --labels=shared-network.compose.rkube.dev/backend=true
     echo "{apiVersion: v1, kind: Service, spec: {clusterIP: None},
       metadata: {name: alias, annotations: {rkube.dev/network-aliases: '{\"backend\": [\"api.pay.test\"]}'}}}" >alias.yaml
@@ -132,12 +134,12 @@ admissions() {
     rejects 'shop already uses the network backend' compose admin news up --wait
 
     as shop admit network backend blog
-    rejects 'rkubectl admit host shop.test blog -n shop' compose blog news up --wait
+    rejects 'rkubectl admit host shop.test blog -n shop' compose blog news -n blog up --wait
     as shop admit host shop.test blog
-    compose blog news up --wait
-    prints shop compose blog news exec -T app wget -qO- db:8080
+    compose blog news -n blog up --wait
+    prints shop compose blog news -n blog exec -T feed wget -qO- db:8080
     rejects 'which alone can admit' as blog admit host shop.test payroll
-    compose blog news down
+    compose blog news -n blog down
 
     # A rule without a host gets nothing of another namespace's host.
     as shop create ingress api --rule='api.test/v1*=app:8080'
@@ -166,8 +168,8 @@ internal_networks() {
     compose admin host up --wait
     compose admin guest up --wait
     prints host compose admin guest exec -T app wget -qO- vault:8080
-    rejects 'timed out' compose admin guest exec -T app wget -T 2 -qO- $B:8081
-    rejects 'timed out' k docker run --rm --network sealed --entrypoint wget $WEB -T 2 -qO- $B:8081
+    rejects 'timed out' compose admin guest exec -T app sh -c "$WGET" $B:8081
+    rejects 'timed out' k docker run --rm --network sealed --entrypoint sh $WEB -c "$WGET" $B:8081
     rejects 'connect' curl -sS -m 2 $B:8082
 
     sed -i 's/, internal: true//' host/compose.yaml
@@ -185,15 +187,18 @@ builds() {
     is fork "$(label admin -n fork docker image inspect $WEB)"
     for viewer in blog 'admin -n payroll'; do
         as $viewer docker image inspect $WEB >inspected
-        rejects '' grep fork inspected
+        is 0 "$(grep -c fork inspected)"
     done
     as blog docker images >listed
-    rejects '' grep payroll listed
+    is 0 "$(grep -c payroll listed)"
 
     # An administrator has all builds of their projects, until a flag gives them to everybody.
     prints payroll-app k docker images
     k docker run --rm --pull never --entrypoint true payroll-app
     echo 'FROM payroll-app' | k build -q -
+    k run stranger --image=payroll-app --image-pull-policy=Never
+    retry 'k why pod/stranger | grep "belongs to the namespace payroll"'
+    k delete pod stranger
     project base 'build: .'
     compose admin base build --cluster-wide
     is base "$(label blog docker image inspect base-app)"
@@ -217,15 +222,16 @@ port_on_one_address() {
     project vpn "image: '$WEB', ports: ['192.0.2.9:5435:8080']"
     rejects 'no node has the address 192.0.2.9' compose admin vpn up --wait
     for node in $B $C; do
-        project vpn "image: '$WEB', ports: ['$node:5435:8080']"
-        compose admin vpn up --wait
+        project vpn${node##*.} "image: '$WEB', ports: ['$node:5435:8080']"
+        compose admin vpn${node##*.} up --wait
         retry "curl -s -m 2 $node:5435 | grep vpn"
+        compose admin vpn${node##*.} down
     done
-    compose admin vpn down
 }
 
 # Oracle's images end the chain with such a rule.
 blocked_proxy() {
+    ip route replace default via 10.8.0.1
     iptables -A INPUT -i eth0 -p tcp --dport 80 -j REJECT
     opening='iptables -I INPUT .*--dport 80'
     retry "k why -n shop ingress | grep '$opening'"
@@ -249,7 +255,7 @@ revocations() {
     retry "grep stolen backups/access-* && [ \$(grep -oE '[0-9a-f]{64}' backups/access-* | wc -l) = 2 ]"
     rkube backup restore "$backup" --data-dir restored >report
     prints 'Not restored: the user gone' cat report
-    rejects '' grep 'user shop' report
+    is 0 "$(grep -c 'user shop' report)"
 
     mkdir elsewhere
     cp "$backup" elsewhere
@@ -279,7 +285,7 @@ is_encrypted() {
     k wait --for=condition=Ready pod/p pod/q --timeout=60s
     other=$(k get pod q -o jsonpath='{.status.podIP}')
     nft "table ip watch { chain link { type filter hook postrouting priority 300; oifname eth0 ip daddr $other counter; oifname eth0 udp dport 8472 counter; }; }"
-    retry "k exec p -- wget -T 2 -qO- $other:8080"
+    retry "k exec p -- timeout 2 wget -qO- $other:8080"
     is 2 "$(nft list table ip watch | grep -c 'packets 0 ')"
     prints 'dev rkube.wg' ip route get "$other"
 

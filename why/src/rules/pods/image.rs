@@ -8,7 +8,8 @@ use crate::nearest::nearest;
 use crate::object::joined;
 use crate::remedy::Remedy;
 use rkube_api::extensions::images::{
-    CONFIG_MAP, COPY_REPOSITORY, Catalog, qualified, registry, registry_and_path, repository,
+    CONFIG_MAP, COPY_REPOSITORY, Catalog, Catalogs, qualified, registry, registry_and_path,
+    repository,
 };
 use rkube_api::kinds;
 use rkube_api::object::{list, name, text};
@@ -20,6 +21,9 @@ const PULL_SECRET_TYPES: [&str; 2] = ["kubernetes.io/dockerconfigjson", "kuberne
 pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let workload = &case.workload;
     let image = text(&container.spec["image"]);
+    if let Some(finding) = of_another_namespace(case, image) {
+        return finding;
+    }
     let event =
         container.event(case, "Failed", "Failed to pull image").map(|e| text(&e["message"]));
     // Older kubelets leave the error out of the message of a back-off.
@@ -99,6 +103,29 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
         )),
     };
     finding.evidence(format!("pull error: {detail}"))
+}
+
+/// Only a user who may read all catalogs learns of such a build.
+fn of_another_namespace(case: &Case, image: &str) -> Option<Finding> {
+    let cluster = case.cluster;
+    let map =
+        cluster.quietly(|| cluster.get(kinds::CONFIG_MAP, CONFIG_MAP.0, CONFIG_MAP.1).found())?;
+    let catalogs = Catalogs::read(&Deserialize::deserialize(map).ok()?).ok()?;
+    if catalogs.find(Some(case.namespace()), image).is_some() {
+        return None;
+    }
+    let (owner, _) =
+        catalogs.namespaces.iter().find(|(_, catalog)| catalog.find(image).is_some())?;
+    let cause =
+        format!("image {image} cannot be pulled, and its build belongs to the namespace {owner}");
+    let remedy = format!(
+        "build it with --cluster-wide or with -n {}, or push it to a registry",
+        case.namespace()
+    );
+    Some(
+        Finding::error("ImageOfAnotherNamespace", &case.workload, cause)
+            .remedy(Remedy::new(remedy)),
+    )
 }
 
 /// A registry responds in the same way to a private repository and to one that does not exist.
