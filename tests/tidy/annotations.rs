@@ -28,6 +28,7 @@ const OTHER_NAMES: &[&str] = &[
     "local.rkube.io/standby",
     "network.compose.rkube.dev/*",
     "rkube.dev/build",
+    "rkube.dev/loopback-ports",
     "rkube.dev/user",
     "rkube.dev/volume-group",
     "rkube.io/hollow",

@@ -108,6 +108,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-cri",
             "rkube-peer",
             "rkube-process",
+            "rkube-runtime",
             "rkube-wire",
         ],
     ),

@@ -118,9 +118,10 @@ pub fn apply(
     changes: &mut Changes,
 ) -> Result<()> {
     for mut secret in state.list("secrets")? {
-        let Some(user) = User::of(&secret).filter(|_| namespace(&secret) == NAMESPACE) else {
+        if namespace(&secret) != NAMESPACE {
             continue;
-        };
+        }
+        let Some(user) = User::of(&secret) else { continue };
         let what = format!("the user {}", user.name);
         match access {
             Some(access) if access.tokens.contains(&user.digest) => {}

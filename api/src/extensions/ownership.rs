@@ -137,7 +137,7 @@ pub struct NetworkStatus {
     /// The owner that has not admitted the project's namespace.
     pub rejected_by: Option<String>,
     /// A confined namespace that the project would newly be connected to, although no owner has asked for that.
-    pub stranger: Option<String>,
+    pub unexpected_tenant: Option<String>,
     /// Those that others than the project have declared.
     pub restrictions: Restrictions,
 }

@@ -24,7 +24,8 @@
 //!   neither the node's proxy nor the node's credentials for a registry.
 //! - Each namespace has its own catalog and its own build cache. Its pods and builds find their images in that catalog and
 //!   in the cluster's, and never in that of another namespace, whether by name, digest or ID.
-//! - An image enters a namespace's catalog only if the namespace has built it, or if the cluster's catalog has it.
+//! - An image enters a namespace's catalog only if the namespace has built it, if the cluster's catalog has it, or if an
+//!   administrator builds or runs it there.
 //! - A route acts on a pod only if admission accepts an exec in it, and if it meets the enforced Pod Security level.
 //! - An agent or a member of an earlier release rejects these routes, and does not read the catalogs of namespaces.
 //!

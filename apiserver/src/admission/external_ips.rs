@@ -1,4 +1,4 @@
-//! Admission of a Service's `externalIPs`. Every node sends the traffic for such an address to the Service, whoever has it.
+//! Admission of a Service's `externalIPs`. Every node sends the traffic for such an address to the Service, even if another machine has it.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};

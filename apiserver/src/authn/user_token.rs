@@ -27,7 +27,10 @@ impl Credential {
     fn time_left(&self, view: &View) -> Option<Duration> {
         let secret = view.get(&Key::new("secrets", NAMESPACE, &secret_name(&self.0)))?;
         let secret = serde_json::from_slice(&secret.json()).ok()?;
-        let user = User::of(&secret).filter(|_| !is_suspended(&secret))?;
+        if is_suspended(&secret) {
+            return None;
+        }
+        let user = User::of(&secret)?;
         let left = user.expires.duration_since(Timestamp::now());
         (user.digest == self.1 && left.is_positive()).then(|| left.unsigned_abs())
     }

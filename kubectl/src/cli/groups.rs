@@ -8,7 +8,7 @@ pub(super) const OF_RKUBECTL: [(&str, &str); 9] = [
         "Commands that kubectl lacks",
         "compose docker build builder why plan history undo volume console",
     ),
-    ("Operate a cluster", "cluster user notify"),
+    ("Operate a cluster", "cluster user admit notify"),
     ("View objects", "get describe events top wait explain"),
     ("Change objects", "apply diff create edit patch replace delete label annotate set kustomize"),
     ("Run applications", "run expose scale autoscale rollout"),

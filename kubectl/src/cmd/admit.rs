@@ -49,7 +49,8 @@ fn claim(args: &AdmitArgs) -> Result<Claim> {
 
 pub async fn run(ctx: &Context, args: &AdmitArgs) -> Result<()> {
     let claim = claim(args)?;
-    let (http, owner) = (ctx.http().await?, ctx.namespace().await?);
+    let http = ctx.http().await?;
+    let owner = ctx.namespace().await?;
     let path = CONFIG_MAP.path(&owner, ADMISSIONS);
     let stored = found(http.get(&path).await)?;
     let mut map = stored

@@ -200,9 +200,8 @@ impl Images {
                 Viewer::Tenant(namespace) if may_reuse => catalogs.find(Some(namespace), name),
                 // A pull replaces a shared name, which a tenant may not do to those of the cluster.
                 Viewer::Tenant(_) => catalogs.find(None, name),
-                Viewer::Administrator(search) => {
-                    catalogs.find_preferred(search, name).filter(|_| may_reuse)
-                }
+                Viewer::Administrator(search) if may_reuse => catalogs.find_preferred(search, name),
+                Viewer::Administrator(_) => None,
             };
             if let Some(shared) = sharing::required_if_shared(name, shared)? {
                 return self.resolve_shared(name, shared).await.map(Some);

@@ -504,8 +504,8 @@ fn shared_by_projects() {
         echo "{services: {api: {image: front-web, networks: [both], stop_signal: KILL, x-rkube: {$route, path: /cgi-bin}}},
           networks: {both: {external: true}}}" >back.yaml"#;
     machine.shell(files).ok();
-    let (front, back) =
-        ("compose -f front/compose.yaml", "--kubeconfig tenant.yaml compose -p back -f back.yaml");
+    let front = "compose -f front/compose.yaml";
+    let back = "--kubeconfig tenant.yaml compose -p back -f back.yaml";
     start_up(&machine, &earlier);
     let deploy = format!(
         "k={earlier}ctl; $k {front} up --wait; $k create namespace back

@@ -196,9 +196,9 @@ builds() {
     prints payroll-app k docker images
     k docker run --rm --pull never --entrypoint true payroll-app
     echo 'FROM payroll-app' | k build -q -
-    k run stranger --image=payroll-app --image-pull-policy=Never
-    retry 'k why pod/stranger | grep "belongs to the namespace payroll"'
-    k delete pod stranger
+    k run elsewhere --image=payroll-app --image-pull-policy=Never
+    retry 'k why pod/elsewhere | grep "belongs to the namespace payroll"'
+    k delete pod elsewhere
     project base 'build: .'
     compose admin base build --cluster-wide
     is base "$(label blog docker image inspect base-app)"

@@ -94,18 +94,22 @@ impl Catalogs {
 
     /// The image that a name means to an administrator. A digest may be in any catalog.
     pub fn find_preferred(&self, search: &Search, image: &str) -> Option<SharedImage> {
-        let by_digest = self.namespaces.keys().filter(|_| digest_of(image).is_some());
-        let mut namespaces = search.preferred.iter().chain(by_digest);
-        let first = namespaces.find(|name| {
+        let has_image = |name: &&String| {
             self.namespaces.get(*name).is_some_and(|catalog| catalog.find(image).is_some())
-        });
+        };
+        let first = match digest_of(image) {
+            Some(_) => self.namespaces.keys().find(has_image),
+            None => search.preferred.iter().find(has_image),
+        };
         self.find(first.map(String::as_str), image)
     }
 
     /// The newest build that has a name in the catalog of a lender.
     pub fn borrow(&self, search: &Search, image: &str) -> Option<SharedImage> {
-        let lenders = search.lenders.iter().filter(|_| !names_registry(image));
-        let found = lenders.filter_map(|name| self.find(Some(name), image));
+        if names_registry(image) {
+            return None;
+        }
+        let found = search.lenders.iter().filter_map(|name| self.find(Some(name), image));
         found.max_by_key(|image| image.entry.built)
     }
 

@@ -126,7 +126,7 @@ pub fn network_status(
     if holders.objector(namespace, &claim, |_| false).is_some() {
         let mut others =
             holders.0.iter().map(|holder| &holder.namespace).filter(|other| *other != namespace);
-        status.stranger = others.find(|other| is_confined(view, other)).cloned();
+        status.unexpected_tenant = others.find(|other| is_confined(view, other)).cloned();
     }
     let Restrictions { internal, host_binding } = &mut status.restrictions;
     for Holder { object, source, namespace: within, .. } in holders.members() {

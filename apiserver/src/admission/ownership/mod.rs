@@ -101,7 +101,7 @@ impl Request<'_> {
             && may_create(self.authorizer, self.a.identity(), resource, namespace)
     }
 
-    /// Whoever can create pods in a namespace that is not confined controls the nodes anyway.
+    /// A user who can create pods in a namespace that is not confined controls the nodes anyway.
     fn is_exempt(&self, view: &View) -> bool {
         match self.source {
             Source::Pod => !is_confined(view, &self.a.namespace),

@@ -184,6 +184,6 @@ fn ingress_hosts(spec: &Value) -> impl Iterator<Item = &Value> {
         [] if !text(&tls["secretName"]).is_empty() => ALL,
         hosts => hosts,
     });
-    let of_default = ALL.iter().filter(|_| spec["defaultBackend"].is_object());
+    let of_default = spec["defaultBackend"].is_object().then_some(&Value::Null);
     of_rules.chain(of_certificates).chain(of_default)
 }

@@ -69,8 +69,8 @@ fn problem(namespace: &str, network: &Network, status: &NetworkStatus) -> Option
         return (!status.exists)
             .then(|| format!("network {name} declared as external, but could not be found; create it with `{create}`"));
     }
-    let stranger = status.stranger.as_ref()?;
+    let unexpected_tenant = status.unexpected_tenant.as_ref()?;
     Some(format!(
-        "the namespace {stranger} already uses the network {name}; choose another name, or set `external: true` to join it"
+        "the namespace {unexpected_tenant} already uses the network {name}; choose another name, or set `external: true` to join it"
     ))
 }

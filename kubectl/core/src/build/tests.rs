@@ -56,6 +56,9 @@ fn server(status: u16, body: String) -> (Context, Arc<Mutex<Vec<u8>>>) {
                         br#"{"status": {"allowed": true}}"#.to_vec(),
                     )));
                 }
+                path if path.starts_with("/api/v1/namespaces") => {
+                    return Ok(Response::new(Body::from(b"{}".to_vec())));
+                }
                 _ => (status, body),
             };
             let sent = request.into_body().collect_bytes().await.unwrap();

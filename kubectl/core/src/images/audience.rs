@@ -35,15 +35,9 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Empty for a tenant, and for a user who may not read the catalogs.
+    /// Empty for a tenant.
     pub(super) async fn of(ctx: &Context) -> Result<&Self> {
-        let find = async {
-            match Self::find(ctx).await {
-                Err(error) if error.is_forbidden() => Ok(Self::default()),
-                found => found,
-            }
-        };
-        ctx.image_namespaces.get_or_try_init(|| find).await
+        ctx.image_namespaces.get_or_try_init(|| Self::find(ctx)).await
     }
 
     async fn find(ctx: &Context) -> Result<Self> {
@@ -57,7 +51,14 @@ impl Namespaces {
         let selector = format!("{ENFORCE},{ENFORCE}!={}", Level::Privileged);
         let path = NAMESPACE.collection("") + &query(&[("labelSelector", selector)]);
         let (confined, stored) =
-            futures::try_join!(ctx.http().await?.get(&path), catalog::read(ctx))?;
+            match futures::try_join!(ctx.http().await?.get(&path), catalog::read(ctx)) {
+                // No namespace is then known to be safe.
+                Err(error) if error.is_forbidden() => {
+                    let search = Search { preferred: vec![own.clone()], lenders: Vec::new() };
+                    return Ok(Namespaces { own, home, is_own_confined: true, search });
+                }
+                read => read?,
+            };
         let confined = NAMESPACE.items(confined);
         let is_confined =
             |namespace: &String| confined.iter().any(|object| name(object) == namespace);

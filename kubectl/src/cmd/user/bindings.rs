@@ -1,4 +1,4 @@
-//! The role bindings that name a user, whoever has created them.
+//! The role bindings that name a user, also those that `user create` has not made.
 
 use rkube_api::kinds::{CLUSTER_ROLE_BINDING, Kind, ROLE_BINDING};
 use rkube_api::object::{list, name, namespace, text};
