@@ -215,7 +215,7 @@ fn tenants(site: &Site) {
     site.until(
         "curl -s a.example/.well-known/acme-challenge/token | grep 'the challenge is unknown'",
     );
-    assert_has(&site.sh("curl -s b.example/.well-known/acme-challenge/token"), &["<TITLE>404"]);
+    assert_has(&site.sh("curl -skL b.example/.well-known/acme-challenge/token"), &["<TITLE>404"]);
     site.ingress("own", &Machines::address('a'), REQUEST);
     site.await_why("ingress/own", &["has no tls.crt"]);
 }

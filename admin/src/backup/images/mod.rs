@@ -34,13 +34,16 @@ pub struct Image {
 pub async fn in_use(client: &Client) -> Result<Vec<Image>> {
     let maps = Api::<ConfigMap>::namespaced(client.clone(), CONFIG_MAP.0);
     let map = maps.get_opt(CONFIG_MAP.1).await.context("failed to read the catalog of images")?;
-    let catalog = Catalogs::read(&map.unwrap_or_default()).map_err(anyhow::Error::msg)?.merged();
+    let catalogs = Catalogs::read(&map.unwrap_or_default()).map_err(anyhow::Error::msg)?;
     let mut images = Vec::new();
-    for (digest, entry) in catalog.images {
+    for (digest, entry) in catalogs.merged().images {
         if entry.unused_since.is_some() {
             continue;
         }
-        let names = catalog.names.iter().filter(|(_, named)| **named == digest);
+        let names = catalogs
+            .iter()
+            .flat_map(|(_, catalog)| &catalog.names)
+            .filter(|(_, named)| **named == digest);
         let names = Vec::from_iter(names.map(|(name, _)| name.as_str()));
         let label = if names.is_empty() { digest.clone() } else { names.join(", ") };
         images.push(Image { digest, entry, label });
