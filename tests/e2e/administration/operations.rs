@@ -16,6 +16,7 @@ pub const TESTS: &[StandaloneTest] = &[
     ("installed_without_systemd_and_without_a_registry", installed),
     ("up_is_ready_when_ended_containers_are_reported", up_again),
     ("up_stops_containers_with_their_grace_periods", up_stops_gracefully),
+    ("up_redirects_to_its_own_https_port", redirect_under_up),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
     ("compose_project_is_taken_over (make test-upgrade)", compose_project),
     ("compose_projects_keep_what_they_share (make test-upgrade)", shared_by_projects),
@@ -404,6 +405,27 @@ fn start_up(machine: &Machine, program: &str) {
 fn stop_up(machine: &Machine) {
     machine.shell("pkill -INT -o -f '^[^ ]*rkube up'").ok();
     until(machine, "! pgrep -f '^[^ ]*rkube up'");
+}
+
+/// Other processes of the machine have the ports 80 and 443.
+fn redirect_under_up() {
+    let machine = Machine::start();
+    machine
+        .shell(
+            "for port in 80 443; do setsid -f python3 -m http.server $port >/dev/null 2>&1; done",
+        )
+        .ok();
+    until(&machine, "curl -s --noproxy '*' localhost:80 localhost:443 --fail-early");
+    start_up(&machine, "rkube");
+    machine
+        .shell(
+            "rkubectl create ingress wiki --class nginx --rule='wiki.localhost/*=web:80,tls=wiki'",
+        )
+        .ok();
+    let check = r#"port() { rkubectl -n kube-public get configmap localhost-ports -o jsonpath="{.data.$1\.TCP}"; }
+        curl -sI --noproxy '*' wiki.localhost:$(port 80) | grep -i "^location: https://wiki.localhost:$(port 443)/""#;
+    until(&machine, check);
+    stop_up(&machine);
 }
 
 /// The first command after `ready:` must not take the containers of the previous run for running.

@@ -63,9 +63,14 @@ fn on(machines: &Machines, name: char, script: &str) {
 
 fn start() -> Machines {
     let programs = Path::new(RKUBECTL).parent().unwrap().into();
-    let profile =
-        [include_str!("../steps/volume_backups.sh"), include_str!("../steps/isolation.sh")]
-            .concat();
+    let profile = [
+        concat!("ROOT=", env!("CARGO_MANIFEST_DIR"), "\n"),
+        include_str!("../steps/volume_backups.sh"),
+        include_str!("../steps/ssh.sh"),
+        include_str!("../steps/site_restore.sh"),
+        include_str!("../steps/isolation.sh"),
+    ]
+    .concat();
     let mut machines = Machines::with_profile(programs, 1, "", profile);
     for name in [NEIGHBOR, OUTSIDE] {
         machines.boot(name);
@@ -106,20 +111,11 @@ fn guarantees(machines: &mut Machines) {
 
 /// A second cluster on the same link.
 fn public_nodes(machines: &mut Machines) {
-    for name in ['p', 'q'] {
+    for (name, address) in [('p', "203.0.113.1"), ('q', "203.0.113.2")] {
         machines.boot(name);
+        on(machines, name, &format!("serve_public_machine {name} {address}"));
     }
-    on(
-        machines,
-        'p',
-        "start_public p 203.0.113.1 server --advertise-address=203.0.113.1; retry 'rkube token create >public-token'",
-    );
-    on(
-        machines,
-        'q',
-        "start_public q 203.0.113.2 agent --server=https://203.0.113.1:6443 --token=$(cat public-token)",
-    );
-    on(machines, 'p', "is_encrypted");
+    on(machines, 'p', "encrypts");
     for name in ['p', 'q'] {
         machines.power_off(name);
     }

@@ -1,4 +1,4 @@
-# The steps of isolation.rs, which use the functions of volume_backups.sh.
+# The steps of isolation.rs, which use the functions of volume_backups.sh, ssh.sh and site_restore.sh.
 
 WEB=registry.rkube.local/web:1
 # A script for `sh -c`. The option -T crashes this build of Busybox.
@@ -143,10 +143,9 @@ admissions() {
 
     # A rule without a host gets nothing of another namespace's host.
     as shop create ingress api --rule='api.test/v1*=app:8080'
-    as blog create service clusterip any --tcp=8080
-    as blog set selector service any compose.rkube.dev/service=app
+    as blog run any --image=$WEB --port=8080 --expose
     as blog create ingress any --rule='/*=any:8080'
-    retry "curl -s -H 'Host: other.test' $A | grep blog"
+    retry "curl -s -H 'Host: other.test' $A | grep 'from any'"
     prints ' 404 ' curl -si -H 'Host: api.test' $A
     as blog delete ingress any
 
@@ -267,28 +266,37 @@ revocations() {
     as shop get pods
 }
 
-# start_public NAME ADDRESS ARGUMENTS...
-start_public() {
-    name=$1 address=$2
-    shift 2
-    ip address add $address/24 dev eth0
-    mkdir -pm 700 $name $name/agent $name/agent/images
-    ln web.tar $name/agent/images
-    setsid -f rkube "$@" --node-name=$name --node-ip=$address >>$name.log 2>&1
+# serve_public_machine NAME ADDRESS
+serve_public_machine() {
+    ip address add "$2/24" dev eth0
+    mkdir -pm 700 "$1" "$1/agent" "$1/agent/images"
+    ln web.tar "$1/agent/images"
+    serve_new_machine "$1" "$1"
 }
 
-is_encrypted() {
-    retry 'k wait --for=condition=Ready node/p node/q --timeout=1s'
+# Counts the packets of a request between two pods that leave the node p in clear text.
+clear_packets() {
+    other=$(k get pod q -o jsonpath='{.status.podIP}')
+    nft "table ip watch { chain link { type filter hook postrouting priority 300;
+        oifname eth0 ip daddr $other counter; oifname eth0 udp dport 8472 counter; }; }"
+    retry "k exec p -- timeout 2 wget -qO- $other:8080"
+    nft list table ip watch | awk '/counter/ {count += $(NF - 2)} END {print count}'
+    nft delete table ip watch
+}
+
+encrypts() {
+    become_laptop
+    prints '113.2: encrypts the traffic' k cluster create 203.0.113.1=203.0.113.1 203.0.113.2=203.0.113.2 --package package
     for node in p q; do
         retry "k run $node --image=$WEB --overrides='{\"spec\": {\"nodeName\": \"$node\"}}'"
     done
     k wait --for=condition=Ready pod/p pod/q --timeout=60s
-    other=$(k get pod q -o jsonpath='{.status.podIP}')
-    nft "table ip watch { chain link { type filter hook postrouting priority 300; oifname eth0 ip daddr $other counter; oifname eth0 udp dport 8472 counter; }; }"
-    retry "k exec p -- timeout 2 wget -qO- $other:8080"
-    is 2 "$(nft list table ip watch | grep -c 'packets 0 ')"
-    prints 'dev rkube.wg' ip route get "$other"
+    is 0 "$(clear_packets)"
 
-    for node in p q; do k annotate --overwrite node $node rkube.dev/pod-network=auto; done
+    # This is the state after an upgrade.
+    k annotate --overwrite node p q rkube.dev/pod-network=auto
     retry 'k why node/p | grep "rkubectl cluster encrypt"'
+    retry '[ "$(clear_packets)" -gt 0 ]'
+    prints '(p|113.1): encrypts the traffic' k cluster encrypt
+    is 0 "$(clear_packets)"
 }
