@@ -10,6 +10,9 @@ pub const TESTS: MachinesTests = MachinesTests {
     start,
     tests: &[
         ("each_reaches_what_the_manual_says", guarantees),
+        ("confined_projects_keep_bind_mounts_and_local_ports", |machines| {
+            on(machines, 'b', "confined_projects")
+        }),
         ("an_owner_admits_others", |machines| on(machines, 'a', "admissions")),
         ("a_network_restricts_all_its_members", |machines| on(machines, 'a', "internal_networks")),
         ("a_build_replaces_no_image_of_another_namespace", |machines| on(machines, 'a', "builds")),

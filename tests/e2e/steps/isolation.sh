@@ -28,20 +28,20 @@ services: {app: {<<: *app, $2}}
 ${3:-}" >"$1/compose.yaml"
 }
 
-# compose ACTOR PROJECT ARGUMENTS...
+# compose ACTOR PROJECT ARGUMENTS...: the machines share this directory, so the administrator must request uploads.
 compose() {
     who=$1 directory=$2
     shift 2
-    RKUBE_COMPOSE_BINDS=upload as "$who" compose -f "$directory/compose.yaml" "$@"
+    RKUBE_COMPOSE_BINDS=$([ $who = admin ] && echo upload || echo auto) as "$who" compose -f "$directory/compose.yaml" "$@"
 }
 
 # The tenant `shop` has pods only on b, so that the clients of a and c reach them through another node.
 deploy_all() {
-    cp a/admin.kubeconfig admin.yaml
-    sed "/client-/d; s/127.0.0.1/$A/" admin.yaml | sed 's/user:$/user: {token: guess}/' | tee neighbor.yaml >outside.yaml
+    sed s/127.0.0.1/$A/ a/admin.kubeconfig >admin.yaml
+    sed /client-/d admin.yaml | sed 's/user:$/user: {token: guess}/' | tee neighbor.yaml >outside.yaml
     for tenant in shop blog; do
         k create namespace $tenant
-        k user create $tenant -n $tenant --role edit >$tenant.yaml
+        k user create $tenant -n $tenant --role edit --endpoint https://$A:6443 >$tenant.yaml
     done
     project shop "build: ., networks: [default, backend], ports: ['8081:8080', '127.0.0.1:5432:8080'], environment: {KEY: made-up},
       x-rkube: {domains: [shop.test], port: 8080, https: false}, deploy: {placement: {constraints: [node.hostname == b]}}" \
@@ -116,6 +116,16 @@ take_traffic() {
         echo "{apiVersion: v1, kind: Service, metadata: {name: taker}, spec: {$spec}}" >taker.yaml
         allowed create -f taker.yaml --dry-run=server
     done | sort -u
+}
+
+# Runs on b.
+confined_projects() {
+    prints shop curl -fsS 127.0.0.1:5432
+    project gift "image: '$WEB', network_mode: none"
+    sed -i 's/{app:/{gift:/' gift/compose.yaml
+    as admin compose -n blog -f gift/compose.yaml up --wait
+    prints gift compose blog gift -n blog exec -T gift cat /site/index.html
+    compose blog gift -n blog down
 }
 
 admissions() {
