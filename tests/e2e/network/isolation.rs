@@ -3,6 +3,8 @@
 
 use crate::MachinesTests;
 use crate::docker::compose_project::RKUBECTL;
+use rkube_api::gateway::Kind;
+use rkube_testing::gateway::definition;
 use rkube_testing::machines::Machines;
 use std::path::Path;
 
@@ -14,6 +16,7 @@ pub const TESTS: MachinesTests = MachinesTests {
             on(machines, 'b', "confined_projects")
         }),
         ("an_owner_admits_others", |machines| on(machines, 'a', "admissions")),
+        ("a_shared_gateway_lends_its_hosts_only_to_its_routes", shared_gateway),
         ("a_network_restricts_all_its_members", |machines| on(machines, 'a', "internal_networks")),
         ("a_build_replaces_no_image_of_another_namespace", |machines| on(machines, 'a', "builds")),
         ("a_host_with_tls_redirects", |machines| on(machines, 'a', "redirects")),
@@ -110,6 +113,12 @@ fn guarantees(machines: &mut Machines) {
         }
     }
     assert!(changed.is_empty(), "{}", changed.join("\n"));
+}
+
+fn shared_gateway(machines: &mut Machines) {
+    let definitions = Kind::ALL.map(|kind| definition(kind).to_string()).join("\n");
+    std::fs::write(machines.dir().join("definitions.json"), definitions).unwrap();
+    on(machines, 'a', "shared_gateway");
 }
 
 /// A second cluster on the same link.

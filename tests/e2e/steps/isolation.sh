@@ -169,6 +169,21 @@ admissions() {
     as shop delete configmap rkube-admitted
 }
 
+shared_gateway() {
+    k apply -f definitions.json
+    retry "k -n blog create role routes --verb='*' --resource=httproutes.gateway.networking.k8s.io"
+    k -n blog create rolebinding routes --role routes --user blog
+    version='apiVersion: gateway.networking.k8s.io/v1'
+    echo "{$version, kind: Gateway, metadata: {name: door}, spec: {gatewayClassName: rkube, listeners: [
+      {name: http, port: 8090, protocol: HTTP, hostname: '*.door.test', allowedRoutes: {namespaces: {from: All}}}]}}" | k create -f -
+    route="$version, kind: HTTPRoute, metadata: {name: blog}"
+    echo "{$route, spec: {hostnames: [blog.door.test], parentRefs: [{name: door, namespace: default}]}}" >route.yaml
+    as blog apply -f route.yaml
+    rejects 'belongs to the namespace default' as blog create ingress door --rule='blog.door.test/*=app:8080'
+    rejects 'belongs to the namespace default' as blog patch -f route.yaml --type merge -p '{spec: {parentRefs: [{name: own}]}}'
+    k delete -f definitions.json
+}
+
 internal_networks() {
     project guest "image: '$WEB', networks: [sealed], ports: ['8082:8080']" 'networks: {sealed: {external: true}}'
     rejects 'declared as external, but could not be found' compose admin guest up --wait

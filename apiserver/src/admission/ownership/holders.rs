@@ -17,7 +17,7 @@ pub struct Holder {
     pub namespace: String,
     pub source: Source,
     claim: Claim,
-    object: Arc<Value>,
+    pub object: Arc<Value>,
 }
 
 /// The holders of some names. The owner of each precedes its other holders.
@@ -26,8 +26,18 @@ pub struct Holders(Vec<Holder>);
 impl Holders {
     /// The holders of the names that overlap `claims`, in one namespace or in all.
     pub fn read(view: &View, claims: &[Claim], namespace: Option<&str>) -> Result<Self, ApiError> {
+        Self::read_from(view, &Source::of_claims(claims), claims, namespace)
+    }
+
+    /// The same among some kinds.
+    pub fn read_from(
+        view: &View,
+        sources: &[Source],
+        claims: &[Claim],
+        namespace: Option<&str>,
+    ) -> Result<Self, ApiError> {
         let mut holders = Vec::new();
-        for source in Source::of_claims(claims) {
+        for &source in sources {
             let resource = source.resource();
             let scope = namespace
                 .map_or_else(|| Scope::all(&resource), |name| Scope::namespace(&resource, name));

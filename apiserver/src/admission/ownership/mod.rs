@@ -12,11 +12,12 @@ use super::chain::{Plugin, PluginFuture};
 use super::pod_security::is_confined;
 use crate::authz::{self, Authorizer};
 use crate::identity::Identity;
-use holders::Holders;
+use holders::{Holder, Holders};
 use rkube_api::ApiError;
 use rkube_api::extensions::ownership::Claim;
 use rkube_api::object::list;
 use rkube_store::{Scope, View};
+use serde_json::Value;
 
 pub struct NameOwnership;
 
@@ -75,6 +76,13 @@ struct Request<'a> {
     source: Source,
 }
 
+/// The namespace that all parents of a route name.
+fn parent_namespace(route: &Value) -> Option<&str> {
+    let parents = list(&route["spec"]["parentRefs"]);
+    let first = parents.first()?["namespace"].as_str()?;
+    parents.iter().all(|parent| parent["namespace"] == first).then_some(first)
+}
+
 /// Whether a user may create a resource in a namespace, or in all if it is empty.
 pub fn may_create(
     authorizer: &Authorizer,
@@ -111,7 +119,11 @@ impl Request<'_> {
 
     fn check(&self, view: &View, claims: &[Claim]) -> Result<(), ApiError> {
         let namespace = self.a.namespace.as_str();
-        let own = Holders::read(view, claims, Some(namespace))?;
+        // Reading all pods of the namespace for each new one would take quadratic time.
+        let mut sources = Source::of_claims(claims);
+        sources.retain(|source| !matches!(source, Source::Pod | Source::Aliases));
+        let mut own = Holders::read_from(view, &sources, claims, Some(namespace))?;
+        own.retain(|holder| !self.is_held_for_another_gateway(holder));
         let is_admission = self.source == Source::Admissions;
         let needs_more_than_holding = is_admission || self.source == Source::ExclusivePort;
         let new = Vec::from_iter(
@@ -125,6 +137,7 @@ impl Request<'_> {
         let mut holders = Holders::read(view, claims, None)?;
         holders
             .retain(|holder| self.source.competes_with(holder.source) && !self.is_parent(holder));
+        holders.retain(|holder| !self.is_held_for_another_gateway(holder));
         let may_write = |owner: &str| self.may_write(owner);
         for claim in new {
             let owner = if is_admission {
@@ -144,12 +157,17 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Whether a holder is the only kind of parent that a route has. Its `allowedRoutes` are its consent.
-    fn is_parent(&self, holder: &holders::Holder) -> bool {
-        let parents = list(&self.a.object["spec"]["parentRefs"]);
-        holder.source.is_gateway()
-            && !parents.is_empty()
-            && parents.iter().all(|parent| parent["namespace"] == holder.namespace)
+    /// Whether a holder is a Gateway of the namespace to which a route attaches. Its `allowedRoutes` are its consent.
+    fn is_parent(&self, holder: &Holder) -> bool {
+        holder.source.is_gateway() && parent_namespace(&self.a.object) == Some(&holder.namespace)
+    }
+
+    /// A route that has a host through another namespace's Gateway gives its namespace no right to use it elsewhere.
+    fn is_held_for_another_gateway(&self, holder: &Holder) -> bool {
+        let parent = parent_namespace(&holder.object).filter(|parent| *parent != holder.namespace);
+        holder.namespace == self.a.namespace
+            && parent.is_some()
+            && parent != parent_namespace(&self.a.object)
     }
 
     /// Tells a user who needs no consent that a tenant already gets requests for a host.
