@@ -190,6 +190,7 @@ fn expiry(cluster: &Cluster) {
         let flags = [format!("--label=n={number}"), format!("--tag=expiring:{number}")];
         test.rkubectl(&[
             "build",
+            "--cluster-wide",
             "--node",
             builder,
             &flags[0],

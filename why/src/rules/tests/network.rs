@@ -169,7 +169,8 @@ fn each_backend_and_conflict_of_an_ingress_is_reported() {
 
 #[test]
 fn secrets_of_the_past_are_not_examined() {
-    let annotations = json!({"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "s"});
+    let annotations = json!({"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "s",
+        "nginx.ingress.kubernetes.io/ssl-redirect": "true"});
     let tls = json!([{"hosts": ["a.example"], "secretName": "s"}]);
     let ingress =
         site("i", 10, json!({"metadata": {"annotations": annotations}, "spec": {"tls": tls}}));
