@@ -115,9 +115,9 @@ END
     # Only the node that did not build the image has to unpack it, and the scheduler may choose either.
     local node built=$(kubectl get pods --namespace app -o 'jsonpath={.items[0].spec.containers[0].image}')
     for node in node-1 node-2; do
-        kubectl run "on-$node" --image "$built" --restart=Never --overrides "{\"spec\": {\"nodeName\": \"$node\"}}" \
+        kubectl run -n app "on-$node" --image "$built" --restart=Never --overrides "{\"spec\": {\"nodeName\": \"$node\"}}" \
             --command -- test ! -e /etc/group
-        kubectl wait '--for=jsonpath={.status.phase}=Succeeded' "pod/on-$node" --timeout=${TIMEOUT}s
+        kubectl wait -n app '--for=jsonpath={.status.phase}=Succeeded' "pod/on-$node" --timeout=${TIMEOUT}s
     done
     admin node kill node-1
     admin node start node-1

@@ -165,7 +165,10 @@ fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<
     model.services.values_mut().for_each(|other| _ = other.depends_on.remove(&name));
     // Its fixed addresses no longer matter. Any other key that is rejected might configure it.
     key.at("networks").withdraw();
-    key.warn("left out: the built-in proxy serves its routes on ports 80 and 443, and obtains the certificates");
+    key.warn(
+        "left out: the built-in proxy serves its routes on ports 80 and 443, and obtains the certificates; \
+         a change of its files, such as a removed user, applies only at the next `up`",
+    );
     let custom = [
         ("build", service.build.is_some()),
         ("entrypoint", service.entrypoint.is_some()),
