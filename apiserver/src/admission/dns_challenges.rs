@@ -32,9 +32,8 @@ impl Plugin for DnsChallenges {
             return Ok(());
         }
         let view = context.storage.view();
-        let (Some(settings), Some(source)) = (settings(&view)?, Source::of_request(a)) else {
-            return Ok(());
-        };
+        let Some(settings) = settings(&view)? else { return Ok(()) };
+        let Some(source) = Source::of_request(a) else { return Ok(()) };
         let old = if may_request(a.old) { source.claims(&view, a.old) } else { Vec::new() };
         for claim in source.claims(&view, &a.object).iter().filter(|claim| !old.contains(claim)) {
             let Claim::Host(host) = claim else { continue };

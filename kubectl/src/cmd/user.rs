@@ -6,7 +6,7 @@ mod confinement;
 use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bindings::{Binding, all_bindings, role_text, unbind};
+use bindings::{Binding, all_bindings, bindings_of, role_text, unbind};
 use jiff::Timestamp;
 use rkube_api::hex;
 use rkube_api::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE_BINDING, SECRET};
@@ -203,16 +203,18 @@ async fn grant(http: &Http, args: &CreateArgs, namespace: &str, token: &str) -> 
     }
     let name = &args.name;
     let group = "rbac.authorization.k8s.io";
-    let inherited = |binding: &&Binding| binding.names(name) && !binding.is_of(name);
+    let bound = bindings_of(http, name).await?;
     let inherited =
-        Vec::from_iter(all_bindings(http).await?.iter().filter(inherited).map(Binding::role));
+        Vec::from_iter(bound.iter().filter(|binding| !binding.is_of(name)).map(Binding::role));
     if !inherited.is_empty() {
         return Err(Error::msg(format!(
             "the name {name} already has {}; choose another, or remove its roles with `rkubectl user revoke {name}`",
             inherited.join(", ")
         )));
     }
-    unbind(http, name).await?;
+    for left_over in bound {
+        left_over.remove(http, name).await?;
+    }
     let kind = if args.all_namespaces { CLUSTER_ROLE_BINDING } else { ROLE_BINDING };
     let binding = json!({"metadata": {"name": format!("rkube:user:{name}"), "labels": {LABEL: name}},
         "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": args.role},

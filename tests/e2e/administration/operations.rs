@@ -336,7 +336,7 @@ fn installed() {
 }
 
 fn upgraded() {
-    let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
+    let earlier = earlier_binary();
     let machine = Machine::start();
     let member = |n: u16, more: &str| {
         format!("{SERVER} --secure-port={} --peer-port={} {more}", 6443 + n, 2380 + n)
@@ -400,6 +400,10 @@ fn start_up(machine: &Machine, program: &str) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let is_ready = poll_until(deadline, Duration::from_millis(10), || log().contains("\nready:"));
     assert!(is_ready, "`rkube up` is not ready:\n{}", log());
+}
+
+fn earlier_binary() -> String {
+    std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version")
 }
 
 fn stop_up(machine: &Machine) {
@@ -481,7 +485,7 @@ services:
 
 /// A project that the earlier release has started and partly stopped keeps its data under every command of this one.
 fn compose_project() {
-    let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
+    let earlier = earlier_binary();
     let machine = Machine::start();
     let file = "name: old
 x-app: &app {image: 'registry.rkube.local/web:1', user: root, entrypoint: [sleep, '600'], stop_grace_period: 0s}
@@ -517,7 +521,7 @@ services:
 
 /// Under the earlier release, a tenant has joined a network and a host of an administrator's project, and runs its build.
 fn shared_by_projects() {
-    let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
+    let earlier = earlier_binary();
     let machine = Machine::start();
     let files = r#"mkdir front; echo 'FROM registry.rkube.local/web:1' >front/Dockerfile
         route='domains: [site.test], port: 8080, https: false'

@@ -140,12 +140,11 @@ impl Request<'_> {
         holders.retain(|holder| !self.is_held_for_another_gateway(holder));
         let may_write = |owner: &str| self.may_write(owner);
         for claim in new {
-            let owner = if is_admission {
-                holders.owner(claim).filter(|owner| *owner != namespace && !may_write(owner))
-            } else {
-                None
-            };
-            if let Some(owner) = owner {
+            if is_admission
+                && let Some(owner) = holders.owner(claim)
+                && owner != namespace
+                && !may_write(owner)
+            {
                 return Err(self.a.forbidden(format!(
                     "{claim} belongs to the namespace {owner}, which alone can admit others"
                 )));

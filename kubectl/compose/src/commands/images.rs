@@ -8,6 +8,7 @@ use crate::session::Session;
 use crate::state::OwnedWorkload;
 use futures::future::{join_all, try_join_all};
 use rkube_api::object::{containers, text};
+use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::{self, Build, Service};
 use rkube_compose_planner::{Image, Model};
 use rkube_dockerfile::Network;
@@ -34,9 +35,9 @@ pub struct Obtained {
 }
 
 impl Obtained {
-    /// The reference by which the pods of a service name its image, if that is known.
-    pub fn reference(&self, service: &str) -> Option<&str> {
-        self.by_service.get(service).map(|image| image.reference.as_str())
+    /// The reference by which the pods of a service name its image, or else the name in the file.
+    pub fn reference(&self, service: &ServiceRecord) -> String {
+        self.by_service.get(&service.name).map_or(&service.image, |image| &image.reference).clone()
     }
 }
 
@@ -144,8 +145,6 @@ pub async fn obtain(
                 missing.insert((*service).to_owned());
             }
         }
-    }
-    if session.simulation.is_none() {
         let shared = found.iter().flatten().filter(|image| image.shared);
         let digests = Vec::from_iter(shared.map(|image| image.digest.as_str()));
         images::lend(ctx, &digests, ensure_namespace(session)).await?;

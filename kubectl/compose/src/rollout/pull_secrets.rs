@@ -64,9 +64,7 @@ pub async fn renew(
     for workload in workloads {
         for reference in list(&workload.pod_spec()["imagePullSecrets"]) {
             let services = workload.record.services.iter();
-            let used = services.map(|service| {
-                images.reference(&service.name).unwrap_or(&service.image).to_owned()
-            });
+            let used = services.map(|service| images.reference(service));
             by_secret.entry(text(&reference["name"])).or_default().extend(used);
         }
     }
@@ -103,7 +101,7 @@ pub async fn renew(
 fn pulled_images(workload: &OwnedWorkload, images: &Obtained) -> impl Iterator<Item = String> {
     let pulled =
         workload.record.services.iter().filter(|service| images.pulled.contains(&service.name));
-    pulled.map(|service| images.reference(&service.name).unwrap_or(&service.image).to_owned())
+    pulled.map(|service| images.reference(service))
 }
 
 /// The user's logins, by image.

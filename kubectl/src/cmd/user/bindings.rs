@@ -56,10 +56,15 @@ pub async fn all_bindings(http: &Http) -> Result<Vec<Binding>> {
     Ok(all)
 }
 
-/// Removes a user from all bindings. Returns whether there was one.
-pub async fn unbind(http: &Http, user: &str) -> Result<bool> {
+pub async fn bindings_of(http: &Http, user: &str) -> Result<Vec<Binding>> {
     let mut bindings = all_bindings(http).await?;
     bindings.retain(|binding| binding.names(user));
+    Ok(bindings)
+}
+
+/// Removes a user from all bindings. Returns whether there was one.
+pub async fn unbind(http: &Http, user: &str) -> Result<bool> {
+    let bindings = bindings_of(http, user).await?;
     let was_bound = !bindings.is_empty();
     for binding in bindings {
         binding.remove(http, user).await?;

@@ -192,9 +192,7 @@ pub struct Routes {
 impl Routes {
     /// Syncs the kernel's routes with the peers.
     pub async fn sync(&mut self, local: &Local, peers: &[Peer]) -> Result<(), NetError> {
-        let is_encrypted =
-            |p: &&Peer| local.is_other(p) && local.transport(p) == Transport::Wireguard;
-        let encrypted: Vec<&Peer> = peers.iter().filter(is_encrypted).collect();
+        let encrypted: Vec<&Peer> = peers.iter().filter(|peer| local.encrypts_to(peer)).collect();
         self.wireguard = if encrypted.is_empty() {
             None
         } else {

@@ -109,6 +109,11 @@ pub struct Local {
 }
 
 impl Local {
+    /// Whether a peer is another node whose pods are reached through WireGuard.
+    pub fn encrypts_to(&self, peer: &Peer) -> bool {
+        self.is_other(peer) && self.transport(peer) == Transport::Wireguard
+    }
+
     /// Whether an address is on a link of this node.
     pub fn is_neighbour(&self, node_ip: IpAddr) -> bool {
         self.links.nets.iter().any(|net| net.contains(&node_ip))

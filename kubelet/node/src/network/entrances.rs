@@ -9,7 +9,7 @@ use rkube_api::family::{Dual, pod_cidrs};
 use rkube_api::release::{self, Release};
 use rkube_net::client_tunnel::{self, Tunnel};
 use rkube_net::neighbors::Senders;
-use rkube_net::{Local, Peer, Transport, command};
+use rkube_net::{Local, Peer, command};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -61,14 +61,12 @@ impl Entrances {
     }
 
     pub fn senders(&self, local: &Local, peers: &[Peer], admitted: &[IpNet]) -> Senders {
-        let is_encrypted =
-            |peer: &&Peer| local.is_other(peer) && local.transport(peer) == Transport::Wireguard;
         Senders {
             machines: self.nodes.values().flat_map(|node| &node.addresses).copied().collect(),
             admitted: admitted.to_vec(),
             encrypted: peers
                 .iter()
-                .filter(is_encrypted)
+                .filter(|peer| local.encrypts_to(peer))
                 .flat_map(|peer| peer.pod_cidrs.iter())
                 .collect(),
         }
