@@ -81,6 +81,24 @@ impl Context {
         self.kubeconfig.get_or_try_init(|| async { Kubeconfig::load(&self.flags) }).await
     }
 
+    /// The cluster's name in the kubeconfig.
+    pub async fn cluster_name(&self) -> Result<String> {
+        let config = self.kubeconfig().await?;
+        let context = config.entry("contexts", &config.context_name(&self.flags));
+        let name_in_context = context.and_then(|context| context["cluster"].as_str());
+        Ok(self.flags.cluster.as_deref().or(name_in_context).unwrap_or("rkube").into())
+    }
+
+    /// Prompts for a confirmation, and fails without one. For commands that have the flag `--yes`.
+    pub fn require_confirmation(&self) -> Result<()> {
+        if !self.io.stdin_is_terminal {
+            return Err(Error::msg(
+                "nothing was changed: stdin is not a terminal, so confirm with --yes",
+            ));
+        }
+        if self.io.confirm()? { Ok(()) } else { Err(Error::Plain("Nothing was changed.".into())) }
+    }
+
     /// The API client, created on first use.
     pub async fn http(&self) -> Result<&Http> {
         self.http

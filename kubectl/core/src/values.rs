@@ -1,4 +1,4 @@
-//! Helpers for JSON objects and `key=value` arguments.
+//! Helpers for JSON objects and for the values of arguments.
 
 use serde_json::Value;
 
@@ -20,4 +20,15 @@ pub fn key_value(text: &str) -> Option<(&str, &str)> {
 /// Removes a key from the map at a path.
 pub fn remove(object: &mut Value, parent: &[&str], key: &str) -> Option<Value> {
     rkube_api::meta::at_mut(object, parent)?.as_object_mut()?.remove(key)
+}
+
+/// Parses the URL of an API server.
+pub fn endpoint(text: &str) -> Result<String, &'static str> {
+    let url = rkube_client::token::https_url(text).map_err(|_| "expected https://HOST:6443")?;
+    Ok(url.to_string().trim_end_matches('/').into())
+}
+
+/// Text of this many bytes from a cryptographically secure generator, in hexadecimal.
+pub fn random_hex<const BYTES: usize>() -> String {
+    rkube_api::hex(&rand::random::<[u8; BYTES]>())
 }

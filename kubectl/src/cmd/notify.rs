@@ -1,6 +1,5 @@
 //! `notify`: manages the targets to which the leader sends notifications.
 
-use super::user::{cluster_name, random};
 use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,6 +12,7 @@ use rkube_kubectl_core::duration;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::read_text;
 use rkube_kubectl_core::notifications::{status_map, targets};
+use rkube_kubectl_core::values::random_hex;
 use rkube_wire::notifications::{Format, MAX_TARGETS, OBJECTS, Status, Target, key};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ pub async fn run(ctx: &Context, command: NotifyCommand) -> Result<()> {
             Err(Error::msg(format!("a cluster has at most {MAX_TARGETS} targets")))
         }
         NotifyCommand::Add(args) => {
-            let target = target(&args, cluster_name(ctx).await?)?;
+            let target = target(&args, ctx.cluster_name().await?)?;
             store(http, &args.name, Some(&target)).await?;
             ctx.io.line(format!("target {} added", args.name));
             await_test(ctx, &args.name, &target).await
@@ -106,7 +106,7 @@ pub async fn run(ctx: &Context, command: NotifyCommand) -> Result<()> {
             let mut errors = Vec::new();
             for (name, target) in configured {
                 let test = async {
-                    let target = Target { test: random::<8>()?, ..target? };
+                    let target = Target { test: random_hex::<8>(), ..target? };
                     store(http, &name, Some(&target)).await?;
                     await_test(ctx, &name, &target).await
                 };
@@ -155,7 +155,7 @@ fn target(args: &AddArgs, cluster: String) -> Result<Target> {
                 include_logs: args.include_logs,
                 errors_only: args.errors_only,
                 delay_seconds: args.delay.as_secs() as u32,
-                test: random::<8>()?,
+                test: random_hex::<8>(),
             });
         }
     };

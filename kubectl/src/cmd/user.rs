@@ -8,13 +8,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bindings::{Binding, all_bindings, bindings_of, role_text, unbind};
 use jiff::Timestamp;
-use rkube_api::hex;
 use rkube_api::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE_BINDING, SECRET};
 use rkube_client::{MEMBERS_EXTENSION, SERVER_NAME, members};
 use rkube_kubectl_core::client::{Http, query};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::printers::yaml;
+use rkube_kubectl_core::values::{endpoint, random_hex};
 use rkube_kubectl_core::{duration, kubeconfig};
 use rkube_wire::users::{self, LABEL, NAMESPACE, TOKEN_PREFIX, User, secret_name};
 use serde_json::{Value, json};
@@ -73,17 +73,6 @@ fn lifetime(text: &str) -> Result<Duration, &'static str> {
     parsed.ok_or("expected a duration from 1s to 3650d")
 }
 
-pub fn endpoint(text: &str) -> Result<String, &'static str> {
-    let url = rkube_client::token::https_url(text).map_err(|_| "expected https://HOST:6443")?;
-    Ok(url.to_string().trim_end_matches('/').into())
-}
-
-/// Unpredictable text of this many bytes, in hexadecimal.
-pub fn random<const BYTES: usize>() -> Result<String> {
-    let random = aws_lc_rs::rand::generate::<[u8; BYTES]>(&aws_lc_rs::rand::SystemRandom::new());
-    Ok(hex(&random.map_err(|_| Error::msg("the system has no random numbers"))?.expose()))
-}
-
 pub async fn run(ctx: &Context, command: UserCommand) -> Result<()> {
     let http = ctx.http().await?;
     match command {
@@ -119,7 +108,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
         )));
     }
     let cluster = cluster_entry(ctx, args).await?;
-    let token = format!("{TOKEN_PREFIX}{name}.{}", random::<32>()?);
+    let token = format!("{TOKEN_PREFIX}{name}.{}", random_hex::<32>());
     let digest = users::digest(&token);
     let expires =
         Timestamp::from_second((ctx.now() + args.expires).as_second()).unwrap_or_default();
@@ -147,7 +136,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
         let _ = http.delete(&SECRET.path(NAMESPACE, &secret_name(name)), &json!({})).await;
         return Err(error);
     }
-    let label = cluster_name(ctx).await?;
+    let label = ctx.cluster_name().await?;
     let context = format!("{name}@{label}");
     let mut selection = json!({"cluster": label, "user": context});
     if !args.all_namespaces {
@@ -158,15 +147,6 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
         "contexts": [{"name": context, "context": selection}]})));
     ctx.io.note(format!("user {name} created: {} until {expires}", role_text(role, &namespace)));
     Ok(())
-}
-
-/// The cluster's name in the kubeconfig.
-pub async fn cluster_name(ctx: &Context) -> Result<String> {
-    let config = ctx.kubeconfig().await?;
-    let context = config.entry("contexts", &config.context_name(&ctx.flags));
-    let name =
-        ctx.flags.cluster.as_deref().or(context.and_then(|context| context["cluster"].as_str()));
-    Ok(name.unwrap_or("rkube").into())
 }
 
 async fn cluster_entry(ctx: &Context, args: &CreateArgs) -> Result<Value> {

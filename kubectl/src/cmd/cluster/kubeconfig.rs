@@ -4,7 +4,6 @@ use super::machine::{Machine, is_same_cluster};
 use super::objects::Member;
 use super::site::{EXTENSION, Site, extension};
 use super::ssh::{self, Login};
-use crate::cmd::user::{cluster_name, endpoint};
 use rkube_api::object::{list, text};
 use rkube_client::{MEMBERS_EXTENSION, SERVER_NAME};
 use rkube_kubectl_core::client::Http;
@@ -12,6 +11,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::flags::GlobalFlags;
 use rkube_kubectl_core::kubeconfig::{self, Kubeconfig, SECTIONS, named_entry};
+use rkube_kubectl_core::values::endpoint;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &KubeconfigArgs) -> Result<
 /// Updates the members in the current context's cluster, and nothing else.
 pub async fn update_members(ctx: &Context, site: &Site) -> Result<()> {
     let config = Kubeconfig::load_own(&ctx.flags)?;
-    let name = cluster_name(ctx).await?;
+    let name = ctx.cluster_name().await?;
     let old = config.entry("clusters", &name).unwrap_or(&Value::Null);
     let addresses = addresses(site, extension(old)["endpoint"].as_str()).await?;
     kubeconfig::update(&config.file_of("clusters", &name), |file| {

@@ -2,10 +2,10 @@
 
 use super::machine::{Machine, words};
 use super::site::Site;
-use crate::cmd::user::random;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::read_text;
+use rkube_kubectl_core::values::random_hex;
 use rkube_process::file;
 use rkube_wire::backups::{ONLY_FIRST_LINE, has_further_lines, passphrase_in};
 use rkube_wire::volumes::settings::Key;
@@ -91,7 +91,7 @@ impl KnownPassphrase {
 
     fn content_of_new_file(&self, may_change: bool) -> Result<String> {
         if may_change || !self.has_backups() {
-            return random::<20>();
+            return Ok(random_hex::<20>());
         }
         let current = self.on_members.iter().find(|passphrase| self.is_current(passphrase));
         current.cloned().ok_or_else(|| {

@@ -11,7 +11,6 @@ use super::objects::{ClaimRef, Member, Phase, Volume};
 use super::site::Site;
 use super::ssh::Login;
 use super::{access, backup};
-use crate::cmd::undo::confirm;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::extensions::standby::{ROLES, Roles};
 use rkube_api::kinds::{CLAIM, NODE, VOLUME};
@@ -225,7 +224,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
         ctx.io.line(effect);
     }
     if !args.yes {
-        confirm(ctx)?;
+        ctx.require_confirmation()?;
     }
     if let Some(machine) = &machine {
         if is_last_with_backups(&site, name).await? {

@@ -111,7 +111,7 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
             )));
         }
         if !args.yes {
-            confirm(ctx)?;
+            ctx.require_confirmation()?;
         }
         execute(ctx, &steps).await?;
     }
@@ -147,15 +147,6 @@ async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
         }
     }
     Error::collect(errors)
-}
-
-pub(super) fn confirm(ctx: &Context) -> Result<()> {
-    if !ctx.io.stdin_is_terminal {
-        return Err(Error::msg(
-            "nothing was changed: stdin is not a terminal, so confirm with --yes",
-        ));
-    }
-    if ctx.io.confirm()? { Ok(()) } else { Err(Error::Plain("Nothing was changed.".into())) }
 }
 
 fn describe(change: &Change) -> String {

@@ -2,7 +2,6 @@
 
 use super::call::{call, call_if_known, perform, switch};
 use super::{claim_name, effect, get};
-use crate::cmd::undo::confirm;
 use rkube_api::kinds::CLAIM;
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::context::Context;
@@ -74,7 +73,7 @@ pub async fn restore(
     }
     if !replaced.is_empty() && !yes {
         ctx.io.line(escape(&effect(&replaced.join(" and "), &describe(requested))));
-        confirm(ctx)?;
+        ctx.require_confirmation()?;
     }
     for data in missing {
         create(ctx, data).await?;
@@ -125,7 +124,7 @@ pub async fn purge(ctx: &Context, namespace: &str, args: PurgeArgs) -> Result<()
                 describe(deleted)
             )));
         }
-        confirm(ctx)?;
+        ctx.require_confirmation()?;
     }
     let ids = listing.volumes.into_iter().map(|deleted| deleted.id).collect();
     perform(ctx, within, "", Action::Purge(ids)).await

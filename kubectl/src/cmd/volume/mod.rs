@@ -8,7 +8,6 @@ mod restore;
 mod successors;
 mod tables;
 
-use super::undo::confirm;
 use crate::listing::Output;
 use call::{call, perform, switch};
 use deleted::PurgeArgs;
@@ -248,7 +247,7 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                     "This continues {claims} on node {to}, and replaces the pods. Writes after {copied_at:.0} ({age} ago) \
                      are lost; if node {from} returns, it keeps them for an export."
                 ));
-                confirm(ctx)?;
+                ctx.require_confirmation()?;
             }
             switch(ctx, namespace, &name, Action::Promote(plan)).await?
         }
@@ -257,7 +256,7 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                 ctx.io.line(format!(
                     "This permanently deletes the writes to {name} that failovers left behind."
                 ));
-                confirm(ctx)?;
+                ctx.require_confirmation()?;
             }
             perform(ctx, namespace, &name, Action::DiscardDiverged).await?
         }
@@ -271,7 +270,7 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                     "This gives {name} the class {class}. If its data must be copied for that, its pods are replaced, and \
                      files outside their claims are lost."
                 ));
-                confirm(ctx)?;
+                ctx.require_confirmation()?;
             }
             switch(ctx, namespace, &name, Action::SetClass { class, size }).await?
         }

@@ -2,7 +2,6 @@
 
 use super::call::{call, call_if_known, perform, switch, switch_without_waiting};
 use super::{claim_name, deleted, effect, get};
-use crate::cmd::undo::confirm;
 use futures::future::join_all;
 use rkube_api::extensions::compose;
 use rkube_api::kinds::CLAIM;
@@ -50,7 +49,7 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
         if !args.yes {
             let claims = format!("{name}, and of the claims that were replaced or moved with it,");
             ctx.io.line(effect(&claims, "their previous data"));
-            confirm(ctx)?;
+            ctx.require_confirmation()?;
         }
         return switch(ctx, namespace, name, Action::Replace(Source::Previous)).await;
     }
@@ -82,7 +81,7 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
     let replaces_data = missing.len() <= with.len();
     if replaces_data && !args.yes {
         ctx.io.line(effect(&names, &describe(&backup)));
-        confirm(ctx)?;
+        ctx.require_confirmation()?;
     } else if !with.is_empty() {
         ctx.io.note(format!("restoring {names}, which are parts of one backup"));
     }

@@ -21,12 +21,12 @@ use super::package::Staged;
 use super::passphrase;
 use super::site::Site;
 use super::ssh::Login;
-use crate::cmd::user::random;
 use report::Report;
 use rkube_api::object::{list, name};
 use rkube_api::release::{self, Release};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::values::random_hex;
 use rkube_wire::backups::{
     Changes, Description, ListedBackup, RESTORING_TAINT, cluster_with_nodes, passphrase_in,
 };
@@ -215,7 +215,7 @@ impl Restore<'_> {
             }
         })?;
         Ok(RestoreRecord {
-            id: random::<8>()?,
+            id: random_hex::<8>(),
             backup: backup.path.clone(),
             is_rehearsal: self.args.rehearse,
             permits: self.args.permits(),
