@@ -1,10 +1,10 @@
 //! An rkubectl command, which the console shows to the user and executes.
 
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::flags::GlobalFlags;
+use rkube_cli::io::{Captured, Io};
 use rkube_kubectl::cli::{self, Verb};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::flags::GlobalFlags;
-use rkube_kubectl_core::io::{Captured, Io};
 use std::ffi::OsString;
 use std::fmt;
 

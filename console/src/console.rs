@@ -1,10 +1,10 @@
 //! What all tabs share: the user's connection to the cluster.
 
 use crate::command::{Command, Output, Prepared};
-use rkube_kubectl_core::client::Http;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
+use rkube_cli::client::Http;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Io;
 use rkube_process::thread;
 use std::any::{Any, TypeId};
 use std::cell::RefCell;

@@ -4,8 +4,8 @@ use crate::console::Console;
 use crate::route::Route;
 use crate::source::{Feed, Loaded, Missing, Sources};
 use maud::Markup;
-use rkube_kubectl_core::discovery::{self, ApiResource};
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::discovery::{self, ApiResource};
+use rkube_cli::error::{Error, Result};
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -6,10 +6,10 @@ use crate::diff;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
 use rkube_api::terminal::escape;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
-use rkube_kubectl_core::plan_text::{self, Section};
-use rkube_kubectl_core::simulation;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
+use rkube_cli::plan_text::{self, Section};
+use rkube_cli::simulation;
 use rkube_wire::plan::{Action, Change, Report};
 
 /// Further changes are only counted.

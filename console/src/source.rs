@@ -2,8 +2,8 @@
 
 use crate::console::{Console, internal_error};
 use futures::FutureExt;
-use rkube_kubectl_core::client::Http;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::client::Http;
+use rkube_cli::error::{Error, Result};
 use rkube_process::backoff::Exponential;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -6,7 +6,7 @@ use crate::route::Route;
 use crate::source::Missing;
 use jiff::Timestamp;
 use maud::{Markup, Render, html};
-use rkube_kubectl_core::error::Error;
+use rkube_cli::error::Error;
 use std::fmt::Display;
 use std::ops::Range;
 

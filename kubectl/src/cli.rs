@@ -7,8 +7,8 @@ pub mod groups;
 
 use crate::cmd;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
-use rkube_kubectl_core::error::did_you_mean;
-use rkube_kubectl_core::flags::GlobalFlags;
+use rkube_cli::error::did_you_mean;
+use rkube_cli::flags::GlobalFlags;
 
 /// rkubectl controls a Kubernetes cluster.
 #[derive(Parser, Debug)]
@@ -151,7 +151,7 @@ pub enum Verb {
     Volume(cmd::volume::VolumeCommand),
     /// Create, extend and upgrade a cluster on machines that you reach with ssh
     #[command(subcommand, after_help = examples::CLUSTER)]
-    Cluster(cmd::cluster::ClusterCommand),
+    Cluster(rkube_cluster::ClusterCommand),
     /// Create, list and revoke kubeconfigs for people and CI jobs
     #[command(subcommand, after_help = examples::USER)]
     User(cmd::user::UserCommand),
@@ -411,7 +411,7 @@ fn unexpected(args: &[String], first: &str, path: &str) -> String {
     format!(
         "error: Unexpected args: [{}]{}\nSee '{path} -h' for help and examples",
         rest.join(" "),
-        rkube_kubectl_core::manifest::forgotten_flag(first)
+        rkube_cli::manifest::forgotten_flag(first)
     )
 }
 

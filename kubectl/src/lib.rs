@@ -1,6 +1,6 @@
 //! rkubectl: kubectl's commands, flags and output for rkube and any Kubernetes cluster.
 //!
-//! A run parses the command line ([`cli`]) and executes one command with the library `rkube-kubectl-core`.
+//! A run parses the command line ([`cli`]) and executes one command with the library `rkube-cli`.
 
 pub mod cli;
 mod cmd;
@@ -11,9 +11,9 @@ pub mod raw;
 pub use cmd::console::ConsoleArgs;
 pub use cmd::run as execute;
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error;
-use rkube_kubectl_core::io::Io;
+use rkube_cli::context::Context;
+use rkube_cli::error;
+use rkube_cli::io::Io;
 use std::ffi::OsString;
 use std::process::ExitCode;
 

@@ -1,8 +1,8 @@
 //! Prints a list that is no collection of the API, as a table or as JSON.
 
 use rkube_api::terminal::{escape, escape_json};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_cli::context::Context;
+use rkube_cli::printers::tabwriter::{TABLE, align};
 use serde_json::json;
 
 #[derive(clap::Args, Debug)]

@@ -1,10 +1,10 @@
 //! `--raw` for mutating commands: sends one request unchanged.
 
 use http::Method;
-use rkube_kubectl_core::client::JSON;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
+use rkube_cli::client::JSON;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
 
 /// Sends the one specified file, or no body for a DELETE without one, and prints the response.
 pub async fn send(ctx: &Context, method: Method, path: &str, files: &FileFlags) -> Result<()> {

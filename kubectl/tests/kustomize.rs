@@ -1,7 +1,7 @@
 //! Compares the output for kustomizations with that of kubectl 1.33 (`kustomize/*.expected`).
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::io::Io;
+use rkube_cli::context::Context;
+use rkube_cli::io::Io;
 use std::path::Path;
 
 /// Runs rkubectl and returns its exit code, stdout and stderr.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
 use kube::client::Body;
-use rkube_kubectl_core::client::Http;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::io::Io;
+use rkube_cli::client::Http;
+use rkube_cli::context::Context;
+use rkube_cli::io::Io;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 

@@ -55,7 +55,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-api",
             "rkube-compose-planner",
             "rkube-kubectl",
-            "rkube-kubectl-core",
+            "rkube-cli",
             "rkube-process",
             "rkube-wire",
             "rkube-streaming",
@@ -203,9 +203,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "rkube-api",
             "rkube-client",
+            "rkube-cluster",
             "rkube-compose-cli",
             "rkube-dockerfile",
-            "rkube-kubectl-core",
+            "rkube-cli",
             "rkube-process",
             "rkube-wire",
             "rkube-streaming",
@@ -214,20 +215,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "rkube-cluster",
+        &["rkube-api", "rkube-cli", "rkube-client", "rkube-process", "rkube-why", "rkube-wire"],
+    ),
+    (
         "rkube-compose-cli",
         &[
             "rkube-api",
             "rkube-compose-loader",
             "rkube-compose-planner",
             "rkube-dockerfile",
-            "rkube-kubectl-core",
+            "rkube-cli",
             "rkube-process",
             "rkube-wire",
             "rkube-why",
         ],
     ),
     (
-        "rkube-kubectl-core",
+        "rkube-cli",
         &[
             "rkube-api",
             "rkube-archive",

@@ -2,7 +2,7 @@
 
 use super::machine::{Machine, words};
 use super::passphrase;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 
 pub const PASSPHRASE: &str = "/etc/rkube/backup-passphrase";
 pub const ENVIRONMENT: &str = "/etc/rkube/environment";

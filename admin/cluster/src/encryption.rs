@@ -9,8 +9,8 @@ use rkube_api::extensions::pod_network::{AUTO_WIREGUARD, lacks_encryption, reque
 use rkube_api::extensions::reachability::{POD_NETWORK, is_in_ring};
 use rkube_api::object::typed::{find_annotation, is_node_ready};
 use rkube_api::release::{self, Release};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use serde::Deserialize;
 
 /// How long the nodes may take to exchange their keys and packets.

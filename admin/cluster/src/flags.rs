@@ -58,7 +58,7 @@ pub fn inherited(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::cluster::facts::legacy;
+    use crate::facts::legacy;
 
     #[test]
     fn new_machine_inherits_shared_settings_but_not_those_of_one_machine() {

@@ -1,4 +1,4 @@
-//! `cluster`: installs, extends, upgrades and restores a cluster over the system's `ssh`.
+//! `rkubectl cluster`: installs, extends, upgrades and restores a cluster over the system's `ssh`.
 //!
 //! These commands never use the API directly: they run `rkube` and `rkubectl` on the machines, so they also work through
 //! a jump host. Each derives its remaining steps from what it finds, so it can be repeated after an interruption.
@@ -21,8 +21,8 @@ mod site;
 mod ssh;
 mod upgrade;
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum ClusterCommand {

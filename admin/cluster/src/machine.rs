@@ -3,7 +3,7 @@
 use super::facts::{self, PACKAGE_DIR};
 use super::ssh::{Login, Ssh};
 use rkube_api::authority::ca_hashes;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use rkube_why::remedy::quote;
 use rkube_wire::backups::RESTORE_RECORD;
 use rkube_wire::machine::{Facts, RestoreRecord, Role};

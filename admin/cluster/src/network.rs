@@ -7,7 +7,7 @@ use super::site::Site;
 use futures::future::join_all;
 use rkube_api::extensions::pod_network::is_public;
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use rkube_wire::machine::Role;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};

@@ -2,7 +2,7 @@
 
 use super::facts::PACKAGE_DIR;
 use super::machine::Machine;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use std::path::{Path, PathBuf};
 
 /// Unlike /tmp, only root can write there, and programs may run.

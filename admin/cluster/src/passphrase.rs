@@ -2,10 +2,10 @@
 
 use super::machine::{Machine, words};
 use super::site::Site;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::read_text;
-use rkube_kubectl_core::values::random_hex;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::read_text;
+use rkube_cli::values::random_hex;
 use rkube_process::file;
 use rkube_wire::backups::{ONLY_FIRST_LINE, has_further_lines, passphrase_in};
 use rkube_wire::volumes::settings::Key;

@@ -3,9 +3,9 @@
 //! The remote command is always the same. The password of sudo, the script and the script's input follow on stdin, so
 //! no secret is in a command line, and the login shell of the user does not matter.
 
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::password;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Io;
+use rkube_cli::password;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Mutex;

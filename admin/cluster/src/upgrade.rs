@@ -6,8 +6,8 @@ use super::package::{self, Packages, Staged};
 use super::site::Site;
 use super::ssh::Login;
 use futures::future::join_all;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 
 #[derive(clap::Args, Debug)]
 pub struct UpgradeArgs {

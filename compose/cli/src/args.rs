@@ -58,7 +58,7 @@ pub struct ProjectFlags {
     pub proxy_labels: bool,
     /// Style of the progress output
     #[arg(long, value_enum, default_value_t)]
-    pub progress: rkube_kubectl_core::build::Progress,
+    pub progress: rkube_cli::build::Progress,
     /// When to color the prefixes of log lines
     #[arg(long, value_enum, default_value_t)]
     pub ansi: Ansi,
@@ -620,7 +620,7 @@ pub struct BuildArgs {
     pub quiet: bool,
     /// Style of the progress output
     #[arg(long, value_enum)]
-    pub progress: Option<rkube_kubectl_core::build::Progress>,
+    pub progress: Option<rkube_cli::build::Progress>,
     /// Also build the images of dependencies
     #[arg(long)]
     pub with_dependencies: bool,

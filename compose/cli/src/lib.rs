@@ -43,9 +43,9 @@ pub use shadow::shadow_global_flags;
 
 use args::{PlanVerb, Verb, VolumeVerb};
 use commands::{config, control, cp, down, exec, images, inspect, logs, ps, run, up};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
-use rkube_kubectl_core::simulation::Simulation;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
+use rkube_cli::simulation::Simulation;
 
 pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
     let flags = &args.project;

@@ -1,6 +1,6 @@
 //! Docker's names and IDs. The random ones need to be distinct, but not unpredictable.
 
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use sha2::{Digest, Sha256};
 use std::hash::{BuildHasher, RandomState};
 

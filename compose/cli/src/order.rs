@@ -2,8 +2,8 @@
 
 use super::state::OwnedWorkload;
 use futures::future::try_join_all;
+use rkube_cli::error::Result;
 use rkube_compose_planner::model::Dependency;
-use rkube_kubectl_core::error::Result;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 

@@ -5,16 +5,16 @@ use super::session::Session;
 use super::state::{OwnedWorkload, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::docker::FileOwner;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::platform;
+use rkube_cli::printers::yaml;
 use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
 use rkube_compose_planner::{
     Diagnostic, FileAccess, Inputs, Model, PROXY_LABELS, Rejections, check,
 };
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::platform;
-use rkube_kubectl_core::printers::yaml;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -13,9 +13,9 @@ use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{list, name};
-use rkube_kubectl_core::client::{JSON, query};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::client::{JSON, query};
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

@@ -6,9 +6,9 @@ use super::rollout::Planned;
 use super::rollout::decide::{Step, reference, references};
 use super::session::label;
 use rkube_api::object::name;
+use rkube_cli::error::Result;
 use rkube_compose_loader::Disk;
 use rkube_compose_planner::{Binds, labels};
-use rkube_kubectl_core::error::Result;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

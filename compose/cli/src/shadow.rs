@@ -34,7 +34,7 @@ mod tests {
     use super::*;
     use crate::args::{ComposeArgs, DownArgs, RmArgs, Verb};
     use clap::{CommandFactory, FromArgMatches};
-    use rkube_kubectl_core::flags::GlobalFlags;
+    use rkube_cli::flags::GlobalFlags;
     use std::assert_matches;
 
     #[derive(clap::Parser)]

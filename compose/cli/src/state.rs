@@ -8,9 +8,9 @@ use rkube_api::object::{
     condition, find_annotation, is_finished, is_node_unreachable, is_terminating, list, name,
     number, text, uid,
 };
+use rkube_cli::RESTARTED_AT;
 use rkube_compose_planner::labels::{self, ServiceRecord, WorkloadRecord};
 use rkube_compose_planner::names;
-use rkube_kubectl_core::RESTARTED_AT;
 use serde_json::{Value, json};
 
 /// The label with the index of a Job's pod, from 0.

@@ -16,7 +16,7 @@
 use super::session::printable;
 use super::state::{OwnedWorkload, Snapshot, is_at_rest, is_scheduled};
 use rkube_api::object::{is_terminating, list, name, namespace, text, uid};
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use rkube_why::remedy::command;
 use serde_json::Value;
 use std::collections::BTreeSet;

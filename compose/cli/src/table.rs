@@ -1,8 +1,8 @@
 //! `--format` of the commands that list: a table, JSON lines, or a Go template for each row.
 
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::gotemplate::GoTemplate;
-use rkube_kubectl_core::printers::tabwriter::{Layout, align};
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::gotemplate::GoTemplate;
+use rkube_cli::printers::tabwriter::{Layout, align};
 use serde::Serialize;
 use serde_json::json;
 

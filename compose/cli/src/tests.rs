@@ -10,10 +10,10 @@ use super::rollout::conflicts;
 use super::rollout::decide::{Action, Recreate, is_deletable_volume, reference, steps, unused};
 use super::state::{OwnedWorkload, Snapshot, Workload};
 use super::{ports, stranded};
+use rkube_cli::images::PullPolicy;
 use rkube_compose_loader::{Memory, Project};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Inputs, Model, check, labels, plan};
-use rkube_kubectl_core::images::PullPolicy;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

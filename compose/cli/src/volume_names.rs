@@ -7,8 +7,8 @@ use crate::session::{Session, label, printable};
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, is_terminating, name, namespace};
+use rkube_cli::error::Result;
 use rkube_compose_planner::{labels, names};
-use rkube_kubectl_core::error::Result;
 use serde_json::Value;
 
 /// The name of the volume that a claim stands for. `None` for an upload, and for a claim of a manifest.

@@ -7,8 +7,8 @@ use super::tracker::Tracker;
 use http::Method;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{condition, uid};
-use rkube_kubectl_core::client::{JSON, query};
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::client::{JSON, query};
+use rkube_cli::error::{Error, Result};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 

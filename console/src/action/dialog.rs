@@ -7,7 +7,7 @@ use crate::plan::{self, Simulated};
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
 use rkube_api::kinds::AUTOSCALER;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use serde_json::{Value, json};
 
 /// The dialog, if one is open. Every page has it, so that an action outlives the view that started it.
@@ -152,7 +152,7 @@ mod tests {
     use crate::action::button;
     use crate::action::tests::target;
     use crate::testing::{self, MARKUP};
-    use rkube_kubectl_core::error::Error;
+    use rkube_cli::error::Error;
     use std::rc::Rc;
 
     #[tokio::test]

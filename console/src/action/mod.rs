@@ -11,7 +11,7 @@ use crate::icons::{self, Icon};
 use crate::route::is_path_segment;
 use maud::{Markup, html};
 use progress::Message;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use rkube_why::ObjectRef;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use crate::plan::{self, Simulated};
 use crate::source::Feed;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use serde::{Deserialize, Serialize};
 use std::rc::Rc;
 

@@ -8,7 +8,7 @@ use crate::source::Loaded;
 use crate::ui::{self, Tone};
 use crate::{icons, usage};
 use maud::{Markup, html};
-use rkube_kubectl_core::error::Error;
+use rkube_cli::error::Error;
 use rkube_wire::volumes::Row;
 use rkube_wire::volumes::standby::{State, Status};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::from_command;
 use clap::{Args, Command};
-use rkube_kubectl_core::flags::GlobalFlags;
+use rkube_cli::flags::GlobalFlags;
 use std::ffi::OsString;
 
 /// The words after `docker`, and the command of rkubectl that they stand for. The first match counts.

@@ -1,6 +1,6 @@
 //! What a user means who types a command of Docker, or one of the other program.
 
-use rkube_kubectl_core::error::did_you_mean;
+use rkube_cli::error::did_you_mean;
 use rkube_process::manual;
 
 /// The commands that `rkubectl docker` has under Docker's names.

@@ -5,8 +5,8 @@ use rkube_api::extensions::names::label_value;
 use rkube_api::extensions::ownership::{ADMISSIONS, Claim, admitted};
 use rkube_api::kinds::CONFIG_MAP;
 use rkube_api::object::text;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result, found};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result, found};
 use serde_json::json;
 use std::collections::BTreeSet;
 

@@ -1,14 +1,14 @@
 //! `autoscale`: creates a HorizontalPodAutoscaler for a scalable object.
 
 use crate::cmd::create::make::without_default_namespace;
-use rkube_kubectl_core::annotation::modified;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::discovery::ApiResource;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery};
+use rkube_cli::annotation::modified;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::discovery::ApiResource;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Autoscale a deployment, replica set, stateful set, or replication controller.

@@ -3,17 +3,17 @@
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use rkube_api::extensions::images::names_registry;
-use rkube_dockerfile::Network;
-use rkube_dockerfile::protocol::{CacheUsage, ExtraHost};
-use rkube_kubectl_core::build::{
+use rkube_cli::build::{
     self, Agent, BuildOptions, ContextSource, DockerfileSource, Output, Progress, SecretSource,
     size,
 };
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images::{self, Audience};
-use rkube_kubectl_core::printers::tabwriter;
-use rkube_kubectl_core::scope::Scope;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::images::{self, Audience};
+use rkube_cli::printers::tabwriter;
+use rkube_cli::scope::Scope;
+use rkube_dockerfile::Network;
+use rkube_dockerfile::protocol::{CacheUsage, ExtraHost};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -303,8 +303,8 @@ pub async fn builder(ctx: &Context, args: &BuilderArgs) -> Result<()> {
 mod tests {
     use super::*;
     use crate::cli::{self, Verb};
-    use rkube_kubectl_core::flags::GlobalFlags;
-    use rkube_kubectl_core::io::Io;
+    use rkube_cli::flags::GlobalFlags;
+    use rkube_cli::io::Io;
     use std::assert_matches;
 
     fn parse(line: &str) -> Result<BuildOptions, String> {

@@ -1,11 +1,11 @@
 //! The commands `certificate approve` and `certificate deny`.
 
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::printers::{Format, OutputFlags};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::printers::{Format, OutputFlags};
+use rkube_cli::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Modify certificate resources.

@@ -1,10 +1,10 @@
 //! `cp`.
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::copy::Remote;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::pods;
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::context::Context;
+use rkube_cli::copy::Remote;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::pods;
+use rkube_cli::resource::Info;
 use std::path::PathBuf;
 
 /// Copy files and directories to and from containers.
@@ -84,7 +84,7 @@ pub async fn run(ctx: &Context, args: &CpArgs) -> Result<()> {
 
 async fn find(ctx: &Context, namespace: Option<String>, name: &str) -> Result<Info> {
     let resource = ctx.resource("pods").await?;
-    let mut info = rkube_kubectl_core::resource::bare(ctx, resource, name).await?;
+    let mut info = rkube_cli::resource::bare(ctx, resource, name).await?;
     info.namespace = namespace.or(info.namespace);
     info.object = ctx.http().await?.get(&info.path()).await?;
     Ok(info)

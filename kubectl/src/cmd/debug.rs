@@ -1,13 +1,13 @@
 //! `debug`: adds an ephemeral container to a pod, copies a pod, or runs a pod on a node.
 
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::{FileFlags, Manifest};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery};
-use rkube_kubectl_core::stream::Streams;
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::{FileFlags, Manifest};
+use rkube_cli::resource::{self, Info, ObjectQuery};
+use rkube_cli::stream::Streams;
+use rkube_cli::values::key_value;
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -220,7 +220,7 @@ fn customized(args: &DebugArgs, c: &mut Value) -> Result<()> {
     if args.custom.is_empty() {
         return Ok(());
     }
-    let text = rkube_kubectl_core::io::read_text(&args.custom).map_err(|e| {
+    let text = rkube_cli::io::read_text(&args.custom).map_err(|e| {
         Error::msg(format!("must pass a container spec json file for custom profile: {e}"))
     })?;
     let mut custom = rkube_api::yaml::parse_value(&text)
@@ -250,7 +250,7 @@ fn name_of_container(ctx: &Context, args: &DebugArgs, pod: &Value) -> String {
     if !args.container.is_empty() {
         return args.container.clone();
     }
-    let taken = rkube_kubectl_core::pods::containers(pod, true);
+    let taken = rkube_cli::pods::containers(pod, true);
     let mut name = format!("debugger-{}", suffix());
     while taken.contains(&name) {
         name = format!("debugger-{}", suffix());
@@ -298,7 +298,7 @@ async fn ephemeral(ctx: &Context, args: &DebugArgs, info: &Info) -> Result<(Info
 async fn copied(ctx: &Context, args: &DebugArgs, info: &Info) -> Result<(Info, String)> {
     let (object, name) = copy_of(ctx, args, &info.object)?;
     if args.replace {
-        let options = rkube_kubectl_core::deletion::options(None, "Background", false);
+        let options = rkube_cli::deletion::options(None, "Background", false);
         ctx.http().await?.delete(&info.path(), &options).await?;
     }
     let copy = resource::from_manifest(ctx, Manifest::from_object(object)).await?;
@@ -414,7 +414,7 @@ fn node_pod(args: &DebugArgs, node: &str) -> Result<Value> {
 
 async fn attach(ctx: &Context, args: &DebugArgs, pod: Info, container: String) -> Result<()> {
     let container = match container.as_str() {
-        "" => rkube_kubectl_core::pods::container(ctx, &pod, None, args.quiet)?,
+        "" => rkube_cli::pods::container(ctx, &pod, None, args.quiet)?,
         _ => container,
     };
     let state = |object: &Value| -> Value {
@@ -450,12 +450,11 @@ async fn attach(ctx: &Context, args: &DebugArgs, pod: Info, container: String) -
             done => return done,
         }
     }
-    let path =
-        format!("{}/log?container={}", pod.path(), rkube_kubectl_core::client::escape(&container));
+    let path = format!("{}/log?container={}", pod.path(), rkube_cli::client::escape(&container));
     let log = ctx
         .http()
         .await?
-        .bytes(http::Method::GET, &path, "*/*", rkube_kubectl_core::client::JSON, Vec::new())
+        .bytes(http::Method::GET, &path, "*/*", rkube_cli::client::JSON, Vec::new())
         .await?;
     ctx.io.print_raw(log);
     Ok(())
@@ -487,7 +486,7 @@ mod tests {
 
     #[test]
     fn pod_copy_drops_probes_labels_and_node() {
-        let (io, _, _) = rkube_kubectl_core::io::Io::memory("");
+        let (io, _, _) = rkube_cli::io::Io::memory("");
         let ctx = Context::new(Default::default(), io);
         let pod = json!({"metadata": {"name": "p", "namespace": "t", "labels": {"a": "b"}},
             "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i", "livenessProbe": {}}]}});

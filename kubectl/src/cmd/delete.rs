@@ -1,11 +1,11 @@
 //! `delete`: deletes objects by file, name or selector, and waits until they are gone.
 
-use rkube_kubectl_core::change::DryRun;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::deletion::{options, propagation, wait_gone};
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, TargetFlags};
-use rkube_kubectl_core::simulation::Simulation;
+use rkube_cli::change::DryRun;
+use rkube_cli::context::Context;
+use rkube_cli::deletion::{options, propagation, wait_gone};
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info, ObjectQuery, TargetFlags};
+use rkube_cli::simulation::Simulation;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub struct DeleteArgs {
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     wait: bool,
     /// Time to wait for the deletion; 0 waits as long as the grace period requires
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0", value_name = "DURATION")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "0", value_name = "DURATION")]
     timeout: Duration,
     /// Deletion policy for dependents: background, foreground or orphan
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "background", default_missing_value = "background", value_name = "HOW")]

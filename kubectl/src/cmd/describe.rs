@@ -4,12 +4,12 @@ use crate::describe::{
     Page, autoscaler, deployment, generic, node, pod, simple, storage, workload,
 };
 use rkube_api::object::controller;
-use rkube_kubectl_core::at::AtFlag;
-use rkube_kubectl_core::client::escape;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result, Status};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{self, Info, SelectFlags, Selection};
+use rkube_cli::at::AtFlag;
+use rkube_cli::client::escape;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result, Status};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{self, Info, SelectFlags, Selection};
 use serde_json::Value;
 
 /// Show details of a resource or a group of resources.
@@ -277,8 +277,7 @@ async fn optional_items(ctx: &Context, path: &str) -> Vec<Value> {
 
 /// The objects that match an object's selector and are controlled by it.
 pub async fn owned(ctx: &Context, info: &Info, base: &str, plural: &str) -> Result<Vec<Value>> {
-    let selector =
-        rkube_kubectl_core::printers::text::selector_text(&info.object["spec"]["selector"]);
+    let selector = rkube_cli::printers::text::selector_text(&info.object["spec"]["selector"]);
     let path = format!(
         "{base}/namespaces/{}/{plural}?labelSelector={}",
         info.namespace.as_deref().unwrap_or(""),

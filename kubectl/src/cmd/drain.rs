@@ -4,12 +4,12 @@ use super::volume;
 use jiff::Timestamp;
 use rkube_api::extensions::kept;
 use rkube_api::object::{controller, fields, is_finished, list, text};
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
-use rkube_kubectl_core::simulation::Simulation;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_cli::simulation::Simulation;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub struct DrainArgs {
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
     /// Time to keep trying, such as 5m; 0 means no limit
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "0")]
     timeout: Duration,
     /// Label selector of the pods to remove
     #[arg(long)]
@@ -364,8 +364,7 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
     let uid = text(&pod.object["metadata"]["uid"]);
-    rkube_kubectl_core::deletion::wait_gone(ctx, pod, uid, Duration::from_secs(7 * 24 * 3600))
-        .await?;
+    rkube_cli::deletion::wait_gone(ctx, pod, uid, Duration::from_secs(7 * 24 * 3600)).await?;
     ctx.io.line(format!(
         "pod/{} {}",
         pod.name,
@@ -420,8 +419,7 @@ mod tests {
         json_patch::merge(&mut pod, &patch);
         let command = DrainArgs::augment_args(clap::Command::new("drain").no_binary_name(true));
         let args = DrainArgs::from_arg_matches(&command.get_matches_from(flags)).unwrap();
-        let pods =
-            rkube_kubectl_core::discovery::well_known().find(|resource| resource.kind == "Pod");
+        let pods = rkube_cli::discovery::well_known().find(|resource| resource.kind == "Pod");
         let plan =
             plan(&args, vec![resource::from_item(&pods.unwrap(), pod)], Timestamp::UNIX_EPOCH);
         [plan.errors.concat(), plan.warnings.concat()]

@@ -1,15 +1,15 @@
 //! `edit`: opens the live object in the user's editor, and sends the changes as a patch.
 
-use rkube_kubectl_core::annotation::modified;
-use rkube_kubectl_core::change::{ChangeFlags, ValidateFlag};
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::edit::{FIELD_MANAGER, patch_between};
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::platform;
-use rkube_kubectl_core::printers::{json, yaml};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_cli::annotation::modified;
+use rkube_cli::change::{ChangeFlags, ValidateFlag};
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::edit::{FIELD_MANAGER, patch_between};
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::platform;
+use rkube_cli::printers::{json, yaml};
+use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
 use rkube_process::file::{PRIVATE, create_new};
 use serde_json::Value;
 use std::fs::File;
@@ -151,7 +151,7 @@ pub fn in_editor(info: &Info, text: &str, why: &str, as_json: bool) -> Result<St
     file.write_all(text.as_bytes())?;
     drop(file);
     let ended = run_editor(&path);
-    let edited = rkube_kubectl_core::io::read_text(&path);
+    let edited = rkube_cli::io::read_text(&path);
     std::fs::remove_file(&path)?;
     ended?;
     let edited = edited?;

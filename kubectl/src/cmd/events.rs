@@ -3,12 +3,12 @@
 use crate::describe::{Page, last_seen};
 use futures::StreamExt;
 use rkube_api::object::text;
-use rkube_kubectl_core::client::JSON;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::output::list_of;
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align_remembering};
-use rkube_kubectl_core::printers::{Format, OutputFlags};
+use rkube_cli::client::JSON;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::output::list_of;
+use rkube_cli::printers::tabwriter::{TABLE, align_remembering};
+use rkube_cli::printers::{Format, OutputFlags};
 use serde_json::Value;
 
 /// List events.
@@ -45,7 +45,7 @@ pub async fn run(ctx: &Context, args: &EventsArgs) -> Result<()> {
     let scope = if args.all_namespaces {
         "/api/v1/events".to_owned()
     } else {
-        format!("/api/v1/namespaces/{}/events", rkube_kubectl_core::client::escape(&namespace))
+        format!("/api/v1/namespaces/{}/events", rkube_cli::client::escape(&namespace))
     };
     let fields = fields(ctx, args).await?;
     let http = ctx.http().await?;
@@ -85,7 +85,7 @@ async fn fields(ctx: &Context, args: &EventsArgs) -> Result<String> {
     };
     let kind = ctx.resource(kind).await?.kind;
     let selector = format!("involvedObject.kind={kind},involvedObject.name={name}");
-    Ok(format!("?fieldSelector={}", rkube_kubectl_core::client::escape(&selector)))
+    Ok(format!("?fieldSelector={}", rkube_cli::client::escape(&selector)))
 }
 
 fn wanted(args: &EventsArgs, event: &Value) -> bool {

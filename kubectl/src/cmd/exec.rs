@@ -1,11 +1,11 @@
 //! The commands `exec` and `attach`.
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::pods;
-use rkube_kubectl_core::resource::Info;
-use rkube_kubectl_core::stream::{self, Streams};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::pods;
+use rkube_cli::resource::Info;
+use rkube_cli::stream::{self, Streams};
 
 /// Execute a command in a container.
 #[derive(clap::Args, Debug)]
@@ -31,7 +31,7 @@ pub struct ExecArgs {
     #[arg(long, short = 'f', value_name = "FILE")]
     filename: Vec<String>,
     /// Time to wait for the workload's first pod
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "1m")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
 }
 
@@ -53,7 +53,7 @@ pub struct AttachArgs {
     #[arg(long, short = 'q')]
     quiet: bool,
     /// Time to wait for the workload's first pod
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "1m")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
 }
 
@@ -87,7 +87,7 @@ async fn from_file(ctx: &Context, files: &[String]) -> Result<Option<String>> {
         return Ok(None);
     }
     let flags = FileFlags { filename: files.to_vec(), ..FileFlags::default() };
-    let infos = rkube_kubectl_core::resource::from_files(ctx, &flags).await?;
+    let infos = rkube_cli::resource::from_files(ctx, &flags).await?;
     Ok(infos.first().map(|info| format!("{}/{}", info.resource.qualified(), info.name)))
 }
 

@@ -1,8 +1,8 @@
 //! `explain`: documents a field from the server's OpenAPI schema.
 
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use serde_json::Value;
 
 /// The line width of descriptions.

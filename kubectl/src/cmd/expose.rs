@@ -2,13 +2,13 @@
 
 use crate::cmd::create::make::without_default_namespace;
 use rkube_api::object::list;
-use rkube_kubectl_core::annotation::modified;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::{FileFlags, Manifest};
-use rkube_kubectl_core::printers::text::plain;
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery};
+use rkube_cli::annotation::modified;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::{FileFlags, Manifest};
+use rkube_cli::printers::text::plain;
+use rkube_cli::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Expose a resource as a new service.

@@ -3,11 +3,11 @@
 use super::intended::with_typed_names;
 use jiff::Timestamp;
 use rkube_api::terminal::escape;
-use rkube_kubectl_core::at::{self, Time};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::{json, tabwriter, yaml};
-use rkube_kubectl_core::resource::{self, Info, Selection};
+use rkube_cli::at::{self, Time};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::{json, tabwriter, yaml};
+use rkube_cli::resource::{self, Info, Selection};
 use rkube_wire::history::{Change, DEFAULT_LIMIT, History, MAX_LIMIT, Query, VERB};
 
 /// The server reads a bounded number of writes for a page, so a page can have few changes or none.
@@ -126,7 +126,7 @@ fn render(history: &History, with_namespace: bool, now: Timestamp) -> String {
         let mut cells = vec![
             change.revision.to_string(),
             seconds(change.time),
-            rkube_kubectl_core::duration::human(now.duration_since(change.time).as_secs().max(0)),
+            rkube_cli::duration::human(now.duration_since(change.time).as_secs().max(0)),
             change.author.to_string(),
         ];
         cells.extend(with_namespace.then(|| change.object.namespace.clone()));

@@ -3,10 +3,10 @@
 use rkube_api::extensions::compose::{PROJECT, SERVICE};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::client::{escape, query};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::discovery;
-use rkube_kubectl_core::error::{Error, did_you_mean};
+use rkube_cli::client::{escape, query};
+use rkube_cli::context::Context;
+use rkube_cli::discovery;
+use rkube_cli::error::{Error, did_you_mean};
 use rkube_why::remedy::command;
 
 /// The kinds whose objects users know by name.

@@ -1,9 +1,9 @@
 //! `kustomize`: prints the output of a kustomization.
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::kustomize::{Restrictor, build_with};
-use rkube_kubectl_core::printers::yaml;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::kustomize::{Restrictor, build_with};
+use rkube_cli::printers::yaml;
 use serde_json::Value;
 use std::path::Path;
 

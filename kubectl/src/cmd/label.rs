@@ -1,12 +1,12 @@
 //! The commands `label` and `annotate`.
 
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_cli::values::key_value;
 use serde_json::{Map, Value, json};
 
 /// Update the labels on a resource.

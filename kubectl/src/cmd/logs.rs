@@ -5,11 +5,11 @@ mod requests;
 
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::pods;
-use rkube_kubectl_core::resource::{self, Info};
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::pods;
+use rkube_cli::resource::{self, Info};
 use rkube_wire::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER};
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub struct LogsArgs {
     #[arg(long, allow_negative_numbers = true)]
     tail: Option<i64>,
     /// Maximum age of the lines to print, such as 5s, 2m or 3h
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag)]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag)]
     since: Option<Duration>,
     /// Time of the oldest line to print, in RFC 3339 format
     #[arg(long)]
@@ -71,7 +71,7 @@ pub struct LogsArgs {
     #[arg(long)]
     insecure_skip_tls_verify_backend: bool,
     /// Time to wait for the workload's first pod
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "20s")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "20s")]
     pod_running_timeout: std::time::Duration,
 }
 

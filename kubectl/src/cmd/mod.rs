@@ -7,7 +7,6 @@ pub mod auth;
 pub mod autoscale;
 pub mod build;
 pub mod certificate;
-pub mod cluster;
 pub mod completion;
 pub mod config;
 pub mod console;
@@ -50,8 +49,8 @@ pub mod why;
 
 use crate::cli::Verb;
 use api::cluster_dump;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 
 /// Runs a command.
 pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
@@ -98,7 +97,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::History(args) => history::run(ctx, &args).await,
         Verb::Undo(args) => undo::run(ctx, &args).await,
         Verb::Volume(command) => volume::run(ctx, command).await,
-        Verb::Cluster(command) => Box::pin(cluster::run(ctx, command)).await,
+        Verb::Cluster(command) => Box::pin(rkube_cluster::run(ctx, command)).await,
         Verb::Admit(args) => admit::run(ctx, &args).await,
         Verb::User(command) => user::run(ctx, command).await,
         Verb::Notify(command) => notify::run(ctx, command).await,

@@ -1,12 +1,12 @@
 //! `patch`: updates fields of objects with a strategic merge, JSON merge or JSON patch.
 
 use crate::cmd::set::common::objects;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{Info, ObjectQuery};
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{Info, ObjectQuery};
 use serde_json::Value;
 
 /// Update fields of a resource.
@@ -41,7 +41,7 @@ pub async fn run(ctx: &Context, args: &PatchArgs) -> Result<()> {
             return Err(Error::msg("cannot specify --patch and --patch-file together"));
         }
         (Some(text), None) => text.clone(),
-        (None, Some(file)) => rkube_kubectl_core::io::read_text(file)
+        (None, Some(file)) => rkube_cli::io::read_text(file)
             .map_err(|e| Error::msg(format!("unable to read patch file: open {file}: {e}")))?,
         (None, None) => {
             return Err(Error::msg(
@@ -115,7 +115,7 @@ fn apply_locally(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_kubectl_core::discovery::ApiResource;
+    use rkube_cli::discovery::ApiResource;
     use serde_json::json;
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
             ApiResource { version: "v1".into(), kind: "Pod".into(), ..Default::default() };
         let pod = json!({"spec": {"containers": [{"name": "a", "image": "a:1"}]}});
         let patch = json!({"spec": {"containers": [{"name": "a", "args": ["x"]}]}});
-        let info = rkube_kubectl_core::resource::from_item(&resource, pod);
+        let info = rkube_cli::resource::from_item(&resource, pod);
         let patched = apply_locally(&info, PatchType::Strategic, &patch).unwrap();
         assert_eq!(
             patched["spec"]["containers"],

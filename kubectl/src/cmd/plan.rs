@@ -2,12 +2,12 @@
 
 use super::{delete, drain};
 use rkube_api::terminal::escape_json;
-use rkube_kubectl_core::apply::{self, ApplyFlags, ApplyOptions};
-use rkube_kubectl_core::change::ChangeFlags;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::plan_text;
-use rkube_kubectl_core::simulation::on_copy;
+use rkube_cli::apply::{self, ApplyFlags, ApplyOptions};
+use rkube_cli::change::ChangeFlags;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::plan_text;
+use rkube_cli::simulation::on_copy;
 use rkube_wire::plan::Report;
 use serde::Serialize;
 

@@ -1,8 +1,8 @@
 //! `plugin list`, and running plugins: executables named `kubectl-NAME` in `PATH`.
 
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::platform::{exec, is_executable};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::platform::{exec, is_executable};
 use std::env::consts::EXE_SUFFIX;
 use std::ffi::OsString;
 use std::path::{PathBuf, is_separator};

@@ -5,12 +5,12 @@ use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use rkube_api::object::{list, text};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::pods;
+use rkube_cli::resource::{self, Info};
+use rkube_cli::stream;
 use rkube_client::chain;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::pods;
-use rkube_kubectl_core::resource::{self, Info};
-use rkube_kubectl_core::stream;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub struct PortForwardArgs {
     #[arg(long, value_delimiter = ',', default_value = "localhost")]
     address: Vec<String>,
     /// Time to wait for the workload's first pod
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "1m")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: Duration,
 }
 
@@ -178,7 +178,7 @@ struct ForwardTarget {
     api: Api<Pod>,
     pod: String,
     remote: u16,
-    io: rkube_kubectl_core::io::Io,
+    io: rkube_cli::io::Io,
 }
 
 async fn serve(listener: TcpListener, local: SocketAddr, link: Arc<ForwardTarget>) {

@@ -1,13 +1,13 @@
 //! `replace`: replaces objects with their manifests.
 
-use rkube_kubectl_core::annotation::modified;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun, ValidateFlag};
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::error_positions::with_positions;
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{self, Info};
+use rkube_cli::annotation::modified;
+use rkube_cli::change::{ChangeFlags, DryRun, ValidateFlag};
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::error_positions::with_positions;
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{self, Info};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub struct ReplaceArgs {
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
     /// With --force: time to wait for the deletion; 0 means five minutes
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "0")]
     timeout: Duration,
     /// Ignored; accepted for compatibility with kubectl: --force always waits for the deletion
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -90,14 +90,13 @@ async fn recreated(
 ) -> Result<Value> {
     let http = ctx.http().await?;
     let grace = (args.grace_period >= 0).then_some(args.grace_period);
-    let how = rkube_kubectl_core::deletion::propagation(&args.cascade)?;
-    match http.delete(&info.path(), &rkube_kubectl_core::deletion::options(grace, how, false)).await
-    {
+    let how = rkube_cli::deletion::propagation(&args.cascade)?;
+    match http.delete(&info.path(), &rkube_cli::deletion::options(grace, how, false)).await {
         Ok(_) => ctx.io.line(format!("{} {:?} deleted", info.resource.singular, info.name)),
         Err(e) if e.is_not_found() => {}
         Err(e) => return Err(e),
     }
     let limit = if args.timeout.is_zero() { Duration::from_secs(300) } else { args.timeout };
-    rkube_kubectl_core::deletion::wait_gone(ctx, info, "", limit).await?;
+    rkube_cli::deletion::wait_gone(ctx, info, "", limit).await?;
     http.create(&format!("{}{query}", info.collection()), object).await
 }

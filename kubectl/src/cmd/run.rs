@@ -4,12 +4,12 @@ use super::set::env::check_name;
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use futures::StreamExt;
 use rkube_api::object::is_finished;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info};
-use rkube_kubectl_core::stream::Streams;
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info};
+use rkube_cli::stream::Streams;
+use rkube_cli::values::key_value;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ pub struct RunArgs {
     #[arg(long)]
     privileged: bool,
     /// Time to wait for the container to run when attaching
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "60s")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "60s")]
     pod_running_timeout: Duration,
     /// JSON patch to apply to the generated object
     #[arg(long)]
@@ -100,7 +100,7 @@ struct RemovalFlags {
     #[arg(long, hide = true, allow_negative_numbers = true)]
     grace_period: Option<i64>,
     /// Ignored; accepted for compatibility with kubectl
-    #[arg(long, hide = true, value_parser = rkube_kubectl_core::duration::parse_flag)]
+    #[arg(long, hide = true, value_parser = rkube_cli::duration::parse_flag)]
     timeout: Option<Duration>,
     /// Ignored; accepted for compatibility with kubectl
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -143,8 +143,7 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
         return create_from_flags(ctx, &flags, "", object).await;
     }
     let info =
-        resource::from_manifest(ctx, rkube_kubectl_core::manifest::Manifest::from_object(object))
-            .await?;
+        resource::from_manifest(ctx, rkube_cli::manifest::Manifest::from_object(object)).await?;
     let path = format!("{}{}", info.collection(), args.change.query_text("kubectl-run"));
     ctx.http().await?.post(&path, &info.object).await?;
     let result = attached(ctx, args, info.clone()).await;
@@ -323,7 +322,7 @@ async fn attached(ctx: &Context, args: &RunArgs, mut info: Info) -> Result<()> {
 }
 
 async fn follow_log(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
-    let container = rkube_kubectl_core::client::escape(&args.name);
+    let container = rkube_cli::client::escape(&args.name);
     let log = format!("{}/log?container={container}&follow=true", info.path());
     let mut pieces = std::pin::pin!(ctx.http().await?.stream(&log).await?);
     while let Some(piece) = pieces.next().await {
@@ -360,7 +359,7 @@ async fn exit_code(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
 }
 
 async fn remove(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
-    let options = rkube_kubectl_core::deletion::options(None, "Background", false);
+    let options = rkube_cli::deletion::options(None, "Background", false);
     match ctx.http().await?.delete(&info.path(), &options).await {
         Ok(_) => {
             if !args.quiet {

@@ -1,10 +1,10 @@
 //! `scale`: sets the replica count through the scale subresource.
 
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info, TargetFlags};
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info, TargetFlags};
 use serde_json::json;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub struct ScaleArgs {
     #[arg(long)]
     resource_version: Option<String>,
     /// Time to wait for the new number of replicas; 0 does not wait
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0")]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "0")]
     timeout: Duration,
     #[command(flatten)]
     change: ChangeFlags,

@@ -1,12 +1,12 @@
 //! `taint`: adds, updates and removes node taints.
 
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::annotation::CONFLICT_RETRIES;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun, ValidateFlag};
-use rkube_kubectl_core::client::{PatchType, query};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_cli::annotation::CONFLICT_RETRIES;
+use rkube_cli::change::{ChangeFlags, DryRun, ValidateFlag};
+use rkube_cli::client::{PatchType, query};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
 use serde_json::{Value, json};
 
 /// Update the taints on one or more nodes.

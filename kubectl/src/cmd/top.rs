@@ -4,10 +4,10 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_api::duration;
 use rkube_api::object::{list, text};
 use rkube_api::quantity::Quantity;
-use rkube_kubectl_core::client::{escape, query};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_cli::client::{escape, query};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::tabwriter::{TABLE, align};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -2,12 +2,12 @@
 
 use futures::StreamExt;
 use rkube_api::jsonpath::{Template, relaxed, text_of};
-use rkube_kubectl_core::client::JSON;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::OutputFlags;
-use rkube_kubectl_core::progress::until_ready;
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, TargetFlags};
+use rkube_cli::client::JSON;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::OutputFlags;
+use rkube_cli::progress::until_ready;
+use rkube_cli::resource::{self, Info, ObjectQuery, TargetFlags};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ fn timeout(text: &str) -> Result<Duration> {
     if text.starts_with('-') {
         return Ok(Duration::from_secs(7 * 24 * 3600));
     }
-    rkube_kubectl_core::duration::parse(text).ok_or_else(|| {
+    rkube_cli::duration::parse(text).ok_or_else(|| {
         Error::msg(format!(
             "invalid argument {text:?} for \"--timeout\" flag: time: invalid duration {text:?}"
         ))
@@ -173,7 +173,7 @@ async fn wait_for(
         format!("timed out waiting for the condition on {}/{}", info.resource.plural, info.name);
     let object = if matches!(condition, Condition::Delete) {
         let uid = info.object["metadata"]["uid"].as_str().unwrap_or("");
-        rkube_kubectl_core::deletion::wait_gone(ctx, info, uid, timeout).await?;
+        rkube_cli::deletion::wait_gone(ctx, info, uid, timeout).await?;
         info.object.clone()
     } else {
         until(ctx, info, timeout, &late, |object| condition.holds(object)).await?

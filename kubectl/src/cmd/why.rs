@@ -2,11 +2,11 @@
 
 use super::diff::exit_like_diff;
 use super::intended::with_typed_names;
-use rkube_kubectl_core::at::AtFlag;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::diagnosis::survey;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, ObjectQuery, TargetFlags};
+use rkube_cli::at::AtFlag;
+use rkube_cli::context::Context;
+use rkube_cli::diagnosis::survey;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, ObjectQuery, TargetFlags};
 use rkube_why::{Options, Report};
 
 /// The exit codes with `--exit-code`, which are those of `diff`.
@@ -94,8 +94,8 @@ mod tests {
     use super::*;
     use http::{Request, Response};
     use kube::client::Body;
-    use rkube_kubectl_core::client::Http;
-    use rkube_kubectl_core::io::Io;
+    use rkube_cli::client::Http;
+    use rkube_cli::io::Io;
     use serde_json::{Value, json};
 
     /// The pod `ok` is ready and `bad` was evicted. Nothing can be listed in the namespace `closed`.

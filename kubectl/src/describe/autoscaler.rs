@@ -2,7 +2,7 @@
 
 use super::{Page, date};
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::text::plain;
+use rkube_cli::printers::text::plain;
 use serde_json::Value;
 
 /// Describes an autoscaler with its last observed metrics.

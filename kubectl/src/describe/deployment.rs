@@ -2,7 +2,7 @@
 
 use super::{Page, controller, date, pod};
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::text::{plain, selector_text};
+use rkube_cli::printers::text::{plain, selector_text};
 use serde_json::Value;
 
 /// Describes a Deployment and the ReplicaSets that it owns.

@@ -3,7 +3,7 @@
 use super::Page;
 use rkube_api::object::text;
 use rkube_api::text::capitalized;
-use rkube_kubectl_core::printers::text::plain;
+use rkube_cli::printers::text::plain;
 use serde_json::Value;
 
 /// Describes an object whose kind has no dedicated describer.

@@ -13,8 +13,8 @@ pub mod workload;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rkube_api::object::text;
-use rkube_kubectl_core::printers::tabwriter::{DESCRIBE, align};
-use rkube_kubectl_core::printers::text::sorted_pairs;
+use rkube_cli::printers::tabwriter::{DESCRIBE, align};
+use rkube_cli::printers::text::sorted_pairs;
 use serde_json::Value;
 use std::fmt::Write;
 
@@ -149,7 +149,7 @@ impl Page {
     /// The age of a timestamp.
     pub fn age(&self, time: &Value) -> String {
         match timestamp(time) {
-            Some(t) => rkube_kubectl_core::duration::human(self.now.as_second() - t.as_second()),
+            Some(t) => rkube_cli::duration::human(self.now.as_second() - t.as_second()),
             None => "<unknown>".into(),
         }
     }

@@ -3,7 +3,7 @@
 use super::{Page, date};
 use rkube_api::object::{is_finished, list, text};
 use rkube_api::quantity::Quantity;
-use rkube_kubectl_core::printers::text::sorted_pairs;
+use rkube_cli::printers::text::sorted_pairs;
 use serde_json::Value;
 
 /// Describes a Node, its Lease and the pods that are bound to it.

@@ -3,7 +3,7 @@
 use super::{Page, controller, date};
 use rkube_api::object::{is_final_phase, list, number, text};
 use rkube_api::quantity::Quantity;
-use rkube_kubectl_core::printers::text::{or_none, plain, sorted_pairs};
+use rkube_cli::printers::text::{or_none, plain, sorted_pairs};
 use serde_json::Value;
 
 /// Describes a Pod.

@@ -2,8 +2,8 @@
 
 use super::Page;
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::table::labels_text;
-use rkube_kubectl_core::printers::text::{or_none, plain, sorted_pairs};
+use rkube_cli::printers::table::labels_text;
+use rkube_cli::printers::text::{or_none, plain, sorted_pairs};
 use serde_json::Value;
 
 /// Describes a Service and its endpoints.

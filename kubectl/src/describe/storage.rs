@@ -3,8 +3,8 @@
 
 use super::{Page, date};
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::table::labels_text;
-use rkube_kubectl_core::printers::text::{or_none, plain, selector_text, sorted_pairs};
+use rkube_cli::printers::table::labels_text;
+use rkube_cli::printers::text::{or_none, plain, selector_text, sorted_pairs};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,8 @@
 use super::deployment::conditions;
 use super::{Page, controller, date, pod};
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::table::labels_text;
-use rkube_kubectl_core::printers::text::{or_none, plain, selector_text};
+use rkube_cli::printers::table::labels_text;
+use rkube_cli::printers::text::{or_none, plain, selector_text};
 use serde_json::Value;
 
 fn pods_status(page: &mut Page, pods: &[Value]) {
@@ -138,7 +138,7 @@ pub fn job(page: &mut Page, j: &Value, events: Option<&[Value]>) {
         if let (Some(from), Some(to)) =
             (seconds(&status["startTime"]), seconds(&status["completionTime"]))
         {
-            page.field(0, "Duration", rkube_kubectl_core::duration::human(to - from));
+            page.field(0, "Duration", rkube_cli::duration::human(to - from));
         }
     }
     if !spec["activeDeadlineSeconds"].is_null() {

@@ -3,8 +3,8 @@
 //! This module describes the files and flags of that commit, which cannot change. Add no flag here: later versions report
 //! their own, from src/cli/setting_rules.rs.
 
-use crate::cmd::cluster::ssh::Ssh;
-use rkube_kubectl_core::error::Result;
+use crate::ssh::Ssh;
+use rkube_cli::error::Result;
 use rkube_why::remedy::quote;
 use rkube_wire::machine::{Facts, Role, Service, SettingRules};
 use std::collections::{BTreeMap, BTreeSet};

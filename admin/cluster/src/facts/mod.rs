@@ -6,7 +6,7 @@
 pub(super) mod legacy;
 
 use super::ssh::Ssh;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use rkube_why::remedy::quote;
 use rkube_wire::machine::{FACTS_COMMAND, Facts, SettingRules};
 

@@ -1,11 +1,11 @@
 //! Restores the images and the volumes of a running cluster. The failure of one does not affect the others.
 
 use super::report::Report;
-use crate::cmd::cluster::access::Access;
-use crate::cmd::cluster::site::Site;
+use crate::access::Access;
+use crate::site::Site;
 use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use rkube_wire::backups::RestoredImage;
 use rkube_wire::volumes::{Row, Status, Unclaimed, standby};
 use serde_json::Value;

@@ -1,11 +1,11 @@
 //! Decides whether machines may be used. The original cluster may still run on them, or they may have its last data.
 
 use super::{RestoreArgs, file_name};
-use crate::cmd::cluster::access::ENVIRONMENT;
-use crate::cmd::cluster::backup::has_backups;
-use crate::cmd::cluster::join::Joiner;
-use crate::cmd::cluster::machine::{Machine, collect_results};
-use rkube_kubectl_core::error::{Error, Result};
+use crate::access::ENVIRONMENT;
+use crate::backup::has_backups;
+use crate::join::Joiner;
+use crate::machine::{Machine, collect_results};
+use rkube_cli::error::{Error, Result};
 use rkube_wire::machine::RestoreRecord;
 
 /// The record of the restore that an earlier command has started on the first machine.

@@ -24,9 +24,9 @@ use super::ssh::Login;
 use report::Report;
 use rkube_api::object::{list, name};
 use rkube_api::release::{self, Release};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::values::random_hex;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::values::random_hex;
 use rkube_wire::backups::{
     Changes, Description, ListedBackup, RESTORING_TAINT, cluster_with_nodes, passphrase_in,
 };

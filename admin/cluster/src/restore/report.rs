@@ -1,8 +1,8 @@
 //! What a restore ends with: what it has restored, and what it has not.
 
 use super::settings;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use rkube_wire::backups::Omission;
 use rkube_wire::machine::{RestoreRecord, SettingRules};
 

@@ -1,6 +1,6 @@
 //! Which settings of the member that wrote a backup the new machines get.
 
-use crate::cmd::cluster::flags::{has_flag, inherited};
+use crate::flags::{has_flag, inherited};
 use rkube_why::object::plain;
 use rkube_wire::backups::Omission;
 use rkube_wire::machine::{Role, SettingRules};
@@ -42,7 +42,7 @@ pub fn omissions(settings: &Value, rules: &SettingRules, typed: &[String]) -> Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::cluster::facts::legacy;
+    use crate::facts::legacy;
     use serde_json::json;
 
     #[test]

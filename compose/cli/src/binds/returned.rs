@@ -16,8 +16,8 @@ use futures::future::try_join_all;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, is_finished, list, uid};
+use rkube_cli::error::Result;
 use rkube_compose_planner::Upload;
-use rkube_kubectl_core::error::Result;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

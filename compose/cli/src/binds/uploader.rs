@@ -18,11 +18,11 @@ use rkube_api::extensions::file_sync::{
     CHANGES, Change, Entry, Kind, Manifest, Outcome, UploadedEntry,
 };
 use rkube_api::object::text;
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::transfer::{self, Unpacker};
 use rkube_compose_planner::Upload;
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::transfer::{self, Unpacker};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 

@@ -6,10 +6,10 @@ use crate::tracker::Tracker;
 use rkube_api::extensions::attached_run::{AttachedRun, RUN_PARAMETER};
 use rkube_api::kinds;
 use rkube_api::release::Release;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::platform;
-use rkube_kubectl_core::stream::{self, Process, Streams};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::platform;
+use rkube_cli::stream::{self, Process, Streams};
 
 /// An earlier agent would start the container at once.
 pub async fn check_nodes(session: &Session<'_>, tracker: &Tracker) -> Result<()> {

@@ -5,10 +5,10 @@ use crate::objects::needs_storage_class;
 use crate::project::{self, Checked, invalid};
 use crate::session::{namespace_of, printable};
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::output::list_of;
-use rkube_kubectl_core::printers::{json, yaml};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::output::list_of;
+use rkube_cli::printers::{json, yaml};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -12,9 +12,9 @@ use crate::rollout::decide::{Action, Recreate, Step, steps};
 use crate::state::{Container, OwnedWorkload};
 use futures::future::try_join_all;
 use http::Method;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::signal_number;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
 use std::collections::BTreeSet;
 
 pub const SIGKILL: u8 = 9;

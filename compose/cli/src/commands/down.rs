@@ -26,10 +26,10 @@ use crate::state::{OwnedWorkload, Workload, is_at_rest};
 use crate::tracker::Tracker;
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, name};
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 use rkube_compose_planner::labels;
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -296,7 +296,7 @@ async fn remove_images(
     }
     images.retain(|(service, image)| which == RemoveImages::All || *image == default_name(service));
     for image in BTreeSet::from_iter(images.iter().map(|(_, image)| image)) {
-        let event = if rkube_kubectl_core::images::unpublish(session.images(), image).await? {
+        let event = if rkube_cli::images::unpublish(session.images(), image).await? {
             "Removed"
         } else {
             "Skipped: it is not a built image"

@@ -7,10 +7,10 @@
 use crate::args::{ExecArgs, ProcessFlags, ProjectFlags};
 use crate::file_sync::Route;
 use crate::project::{Deployed, Running};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource;
-use rkube_kubectl_core::stream::{self, Streams};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource;
+use rkube_cli::stream::{self, Streams};
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 

@@ -8,19 +8,19 @@ use crate::session::Session;
 use crate::state::OwnedWorkload;
 use futures::future::{join_all, try_join_all};
 use rkube_api::object::{containers, text};
+use rkube_cli::build::{
+    self, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource,
+};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::images::{self, Audience, PullPolicy};
+use rkube_cli::scope::Scope;
+use rkube_cli::simulation::Simulation;
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::{self, Build, Service};
 use rkube_compose_planner::{Image, Model};
 use rkube_dockerfile::Network;
 use rkube_dockerfile::protocol::ExtraHost;
-use rkube_kubectl_core::build::{
-    self, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource,
-};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images::{self, Audience, PullPolicy};
-use rkube_kubectl_core::scope::Scope;
-use rkube_kubectl_core::simulation::Simulation;
 use rkube_wire::plan::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

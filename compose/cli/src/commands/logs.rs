@@ -14,9 +14,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rkube_api::extensions::docker::options_of_containers;
 use rkube_api::object::{name, number, uid};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::logs::{self, LongLines, Novelty, Position};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::logs::{self, LongLines, Novelty, Position};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -145,7 +145,7 @@ fn parse_tail(text: &str) -> Result<Start> {
 fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
     // "0" is also a valid duration, but stands for the start of 1970.
     if text != "0"
-        && let Some(age) = rkube_kubectl_core::duration::parse(text)
+        && let Some(age) = rkube_cli::duration::parse(text)
         && let Ok(time) = now.checked_sub(age)
     {
         return Ok(time);

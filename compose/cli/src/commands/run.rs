@@ -18,12 +18,12 @@ use rkube_api::extensions::temporary::TEMPORARY;
 use rkube_api::kinds;
 use rkube_api::object::{name, text, uid};
 
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, INTERRUPTED, Result};
+use rkube_cli::platform::interrupted;
+use rkube_cli::stream::Streams;
 use rkube_compose_planner::OneOff;
 use rkube_compose_planner::model::{MountKind, Service};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
-use rkube_kubectl_core::platform::interrupted;
-use rkube_kubectl_core::stream::Streams;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

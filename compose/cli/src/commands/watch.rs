@@ -14,10 +14,10 @@ use crate::rollout::decide::Recreate;
 use containers::{Containers, Pods};
 use events::{Changes, Events, canonical};
 use futures::future::try_join_all;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::model::WatchAction;
 use rkube_compose_planner::{Model, Plan};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
 use rules::Rule;
 use std::path::Path;
 

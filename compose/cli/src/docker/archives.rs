@@ -3,9 +3,9 @@
 use super::args::{LoadArgs, SaveArgs};
 use super::images::familiar;
 use futures::TryStreamExt;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images::archives;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::images::archives;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::pin::pin;

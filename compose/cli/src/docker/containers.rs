@@ -23,8 +23,8 @@ use crate::session::label;
 use crate::state::{Container, OwnedWorkload, Snapshot, State};
 use rkube_api::kinds;
 use rkube_api::object::{fields, list, text};
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::labels;
-use rkube_kubectl_core::error::{Error, Result};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,8 +11,8 @@ use crate::commands;
 use crate::lifecycle::Lifecycle;
 use crate::project::Deployed;
 use crate::state::State;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::stream::Streams;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::stream::Streams;
 
 pub async fn logs(host: &Host, args: &LogsArgs) -> Result<()> {
     let containers = Containers::current(host).await?;

@@ -11,7 +11,7 @@ use rkube_api::extensions::compose::DEFINITION;
 use rkube_api::kinds;
 use rkube_api::object::{fields, find_annotation, list, text};
 
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

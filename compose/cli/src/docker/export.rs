@@ -11,8 +11,8 @@ use crate::session::{label, printable};
 use crate::state::pod_of;
 use crate::volume_names;
 use rkube_api::object::{claims_of, name};
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::labels;
-use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::command;
 use serde_json::Value;
 

@@ -4,8 +4,8 @@ use crate::names::short_id;
 use crate::table::Columns;
 use clap::Args;
 use regex::Regex;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -11,7 +11,7 @@ use crate::readable::Search;
 use crate::state::Workload;
 use rkube_api::kinds;
 use rkube_api::object::namespace;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use std::collections::BTreeSet;
 
 /// The guests of a host when a command began.

@@ -2,8 +2,8 @@
 
 use crate::args::ProjectFlags;
 use crate::session::Session;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 
 /// The project of all containers. It is not `docker`, because many Compose files are in a directory of that name.
 pub const PROJECT: &str = "docker-run";

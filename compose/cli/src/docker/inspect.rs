@@ -11,9 +11,9 @@ use crate::state::{Container, Snapshot, State};
 use crate::volume_names;
 use jiff::Timestamp;
 use rkube_api::object::{find_annotation, list, name, text};
+use rkube_cli::error::{Error, Result};
+use rkube_cli::images::inventory;
 use rkube_compose_planner::labels;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images::inventory;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 

@@ -3,9 +3,9 @@
 use super::flags::RunFlags;
 use super::translate::Directories;
 use crate::project::{self, COMMAND_LINE, Checked};
+use rkube_cli::error::{Error, Result};
 use rkube_compose_loader::Project;
 use rkube_compose_planner::Diagnostic;
-use rkube_kubectl_core::error::{Error, Result};
 use serde_json::Value;
 
 pub struct Loader<'a> {

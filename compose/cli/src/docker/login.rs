@@ -2,11 +2,11 @@
 
 use super::args::{LoginArgs, LogoutArgs};
 use rkube_api::extensions::images::{LoginRequest, is_registry};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::images::credentials;
-use rkube_kubectl_core::images::login::{self, Storage, Verdict, registry_of_server};
-use rkube_kubectl_core::password;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::images::credentials;
+use rkube_cli::images::login::{self, Storage, Verdict, registry_of_server};
+use rkube_cli::password;
 
 fn registry(args: &LogoutArgs) -> Result<&str> {
     let registry = registry_of_server(&args.host);

@@ -38,8 +38,8 @@ pub use start::DOCKER_FAILED;
 use args::{ImageVerb, NetworkVerb, Selection, SystemVerb, VolumeVerb};
 use guests::{for_each_host, host_of};
 use host::Host;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 
 pub async fn run(ctx: &Context, verb: &DockerVerb) -> Result<()> {
     let host = || Host::connect(ctx);

@@ -3,9 +3,9 @@
 use super::args::InspectArgs;
 use crate::table;
 use jiff::Timestamp;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::json;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::json;
 use serde_json::Value;
 
 /// Prints an error, and replaces it with one of Docker's exit codes.

@@ -14,7 +14,7 @@ use crate::table::{Columns, DOCKER_LAYOUT};
 use jiff::Timestamp;
 use rkube_api::extensions::images::qualified;
 
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use serde::Serialize;
 use serde_json::json;
 

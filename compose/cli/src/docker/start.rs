@@ -15,11 +15,11 @@ use crate::state::{Container, State, is_scheduled};
 use rkube_api::extensions::attached_run::ATTACHED_RUN;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name, text};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::platform::interrupted;
+use rkube_cli::stream::{self, Process, Streams};
 use rkube_compose_planner::PublishedPort;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::platform::interrupted;
-use rkube_kubectl_core::stream::{self, Process, Streams};
 use serde_json::{Value, json};
 
 /// Docker's exit code for an error of its own.

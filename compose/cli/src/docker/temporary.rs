@@ -8,8 +8,8 @@ use crate::tracker::Tracker;
 use futures::future::try_join_all;
 use rkube_api::extensions::temporary::TEMPORARY;
 use rkube_api::object::{name, uid};
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{labels, tolerate_full_disk};
-use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Value, json};
 
 /// Marks a planned Job and its pods as temporary.

@@ -6,9 +6,9 @@ use super::flags::{Flag, Form, RunFlags};
 use crate::commands::exec::variables;
 use crate::names::is_valid_name;
 use rkube_api::extensions::images::is_valid;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::read_text;
 use rkube_compose_loader::join_paths;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::read_text;
 use serde_json::{Value, json};
 use std::path::{Component, PathBuf};
 

@@ -31,8 +31,8 @@ use rkube_api::kinds;
 use rkube_api::object::{
     claims_of, fields, find_annotation, is_terminating, name, namespace, text,
 };
+use rkube_cli::error::{Error, Result, found};
 use rkube_compose_planner::{external_claim, labels, names};
-use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_why::remedy::command;
 use serde::Serialize;
 use serde_json::{Map, Value, json};

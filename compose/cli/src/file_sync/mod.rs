@@ -9,10 +9,10 @@ use bytes::Bytes;
 use http::{Method, Request};
 use rkube_api::extensions::file_sync::{Batch, Change, Kind, Outcome, Part};
 use rkube_api::object::{name, namespace, text};
-use rkube_kubectl_core::client::{Http, escape};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result, Status};
-use rkube_kubectl_core::scope::Scope;
+use rkube_cli::client::{Http, escape};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result, Status};
+use rkube_cli::scope::Scope;
 use serde::de::DeserializeOwned;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -62,10 +62,7 @@ impl Route {
     }
 
     pub fn with_query(self, name: &str, value: &str) -> Self {
-        Self {
-            route: self.route + &rkube_kubectl_core::client::query(&[(name, value.to_owned())]),
-            ..self
-        }
+        Self { route: self.route + &rkube_cli::client::query(&[(name, value.to_owned())]), ..self }
     }
 
     /// Sends a request. An error keeps the agent's own text.
@@ -203,8 +200,8 @@ mod tests {
     use super::*;
     use kube::client::Body;
     use rkube_api::extensions::file_sync::Entry;
-    use rkube_kubectl_core::flags::GlobalFlags;
-    use rkube_kubectl_core::io::Io;
+    use rkube_cli::flags::GlobalFlags;
+    use rkube_cli::io::Io;
     use std::sync::{Arc, Mutex};
 
     #[tokio::test]

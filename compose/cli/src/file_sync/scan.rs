@@ -3,8 +3,8 @@
 //! A path is relative to the source, with `/` as the separator. The source itself has the empty path.
 
 use rkube_api::extensions::file_sync::{Entry, Kind};
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::platform;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::platform;
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io;

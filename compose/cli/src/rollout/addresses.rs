@@ -8,8 +8,8 @@ use crate::tracker::Tracker;
 use k8s_openapi::api::core::v1::Node;
 use rkube_api::extensions::pod_network::machine_addresses;
 use rkube_api::release::{self, Release};
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{Binds, Model, NODE_LABEL};
-use rkube_kubectl_core::error::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

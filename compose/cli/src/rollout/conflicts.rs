@@ -14,9 +14,9 @@ use rkube_api::extensions::balancer::{INGRESS_PORTS, SETTINGS, Settings};
 use rkube_api::ingress::{Classes, lost, serves_all_hosts};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, is_terminating, name, namespace};
+use rkube_cli::error::{Error, Result, found};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Protocol;
-use rkube_kubectl_core::error::{Error, Result, found};
 use serde::Deserialize;
 use serde_json::Value;
 

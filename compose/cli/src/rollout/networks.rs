@@ -4,9 +4,9 @@ use crate::session::Session;
 use futures::future::try_join_all;
 use rkube_api::extensions::ownership::{Claim, NetworkStatus, Restrictions};
 use rkube_api::extensions::tenancy;
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::model::Network;
 use rkube_compose_planner::{Model, names};
-use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::command;
 use std::collections::BTreeMap;
 

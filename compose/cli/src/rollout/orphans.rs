@@ -7,8 +7,8 @@ use super::decide::Step;
 use crate::session::printable;
 use crate::state::{OwnedWorkload, Snapshot};
 use rkube_api::object::text;
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{NodePaths, paths_overlap};
-use rkube_kubectl_core::error::{Error, Result};
 use std::path::Path;
 
 /// Rejects the steps that would add a writer to the data of one of the `orphans`.

@@ -9,10 +9,10 @@ use crate::state::{OwnedWorkload, Workload, pod_of};
 use rkube_api::extensions::docker::{ContainerOptions, options_of_containers};
 use rkube_api::kinds;
 use rkube_api::object::name;
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{
     External, Inputs, OneOff, PathGroup, Plan, Upload, plan, plan_one_off,
 };
-use rkube_kubectl_core::error::{Error, Result};
 use rkube_wire::plan::Topic;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,9 +7,9 @@ use crate::args::WaitFlags;
 use crate::session::{Session, printable};
 use crate::state::{Container, Snapshot, State};
 use rkube_api::object::{list, name};
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::simulation::{is_unavailable, on_copy};
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Io;
+use rkube_cli::simulation::{is_unavailable, on_copy};
 use rkube_wire::plan::{Cause, Report};
 use serde_json::Value;
 

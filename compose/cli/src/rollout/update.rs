@@ -10,9 +10,9 @@ use crate::wait::wait;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use rkube_api::object::is_terminating;
-use rkube_kubectl_core::RESTARTED_AT;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::threeway::json_merge_two_way;
+use rkube_cli::RESTARTED_AT;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::threeway::json_merge_two_way;
 use serde_json::{Value, json};
 
 /// The prefix of the annotations that the Deployment's controller maintains.

@@ -5,14 +5,14 @@ use super::problems::{self, Problem};
 use super::review::{self, Review};
 use super::version::{editable, edited};
 use crate::command::Command;
-use rkube_kubectl_core::client::{Http, PatchType};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::edit::{FIELD_MANAGER, patch_between};
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::manifest::Manifest;
-use rkube_kubectl_core::resource::Info;
-use rkube_kubectl_core::simulation;
+use rkube_cli::client::{Http, PatchType};
+use rkube_cli::context::Context;
+use rkube_cli::edit::{FIELD_MANAGER, patch_between};
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Io;
+use rkube_cli::manifest::Manifest;
+use rkube_cli::resource::Info;
+use rkube_cli::simulation;
 use rkube_wire::diff::{Diff, FieldChange};
 use serde_json::Value;
 
@@ -141,10 +141,9 @@ mod tests {
     }
 
     fn edit(base: &Value, text: &str) -> Edit {
-        let mut types = rkube_kubectl_core::discovery::well_known();
+        let mut types = rkube_cli::discovery::well_known();
         let resource = types.find(|resource| resource.kind == "Deployment").unwrap();
-        Edit::new(&rkube_kubectl_core::resource::from_item(&resource, base.clone()), base, text)
-            .unwrap()
+        Edit::new(&rkube_cli::resource::from_item(&resource, base.clone()), base, text).unwrap()
     }
 
     #[test]

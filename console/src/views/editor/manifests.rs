@@ -3,14 +3,14 @@
 use super::problems::{self, Problem, SOURCE};
 use super::review::{self, Review};
 use crate::command::{Command, Prepared};
+use rkube_cli::apply::{self, ApplyOptions, Input};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Captured;
+use rkube_cli::prerequisites;
+use rkube_cli::resource::Info;
+use rkube_cli::{manifest, simulation};
 use rkube_kubectl::cli::Verb;
-use rkube_kubectl_core::apply::{self, ApplyOptions, Input};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Captured;
-use rkube_kubectl_core::prerequisites;
-use rkube_kubectl_core::resource::Info;
-use rkube_kubectl_core::{manifest, simulation};
 use rkube_why::ObjectRef;
 use rkube_wire::plan::{NotSimulated, Report, Topic};
 use serde_json::Value;
@@ -153,7 +153,7 @@ mod tests {
         let [warning] = &review.problems[..] else { panic!("{:?}", review.problems) };
         assert!(warning.message.contains("last-applied") && warning.position.unwrap().line == 5);
         assert_eq!(
-            rkube_kubectl_core::plan_text::lines(&review.report, "default").join("\n"),
+            rkube_cli::plan_text::lines(&review.report, "default").join("\n"),
             "create namespace/new\ncreate secret/a in new\nchange secret/old\n  data.key: changed\n\n\
              Not simulated:\n  secret/a in new: It was not checked, because namespace/new is new.\n\n\
              Plan: 2 to create, 1 to change."

@@ -15,7 +15,7 @@ use crate::{diff, icons, plan, secret};
 use maud::{Markup, Render, html};
 use problems::{MAX_TEXT_BYTES, Problem};
 use review::Review;
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::resource::Info;
 use rkube_why::ObjectRef;
 use rkube_why::object::counted;
 use rkube_wire::diff::{Diff, HIDDEN};

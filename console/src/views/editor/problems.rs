@@ -3,9 +3,9 @@
 use rkube_api::object::text;
 use rkube_api::text::shortened;
 use rkube_api::yaml::{self, Position, YamlError};
-use rkube_kubectl_core::error::Error;
-use rkube_kubectl_core::error_positions::field_errors;
-use rkube_kubectl_core::manifest::Manifest;
+use rkube_cli::error::Error;
+use rkube_cli::error_positions::field_errors;
+use rkube_cli::manifest::Manifest;
 
 /// The size limit of the text. The browser also sends the original object, and both must fit in one message.
 pub const MAX_TEXT_BYTES: usize = 1 << 20;
@@ -160,8 +160,8 @@ fn after_quoted_value(message: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_kubectl_core::error::Status;
-    use rkube_kubectl_core::manifest;
+    use rkube_cli::error::Status;
+    use rkube_cli::manifest;
     use std::assert_matches;
 
     const TEXT: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n---\n\

@@ -1,7 +1,7 @@
 //! What the server would do with the editor's text.
 
 use super::problems::{self, Problem};
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::resource::Info;
 use rkube_why::ObjectRef;
 use rkube_wire::diff::Diff;
 use rkube_wire::plan::{self, Action, Change, Report};

@@ -3,7 +3,7 @@
 use super::row::Row;
 use crate::usage::Cells;
 use crate::watch;
-use rkube_kubectl_core::discovery::ApiResource;
+use rkube_cli::discovery::ApiResource;
 
 /// A row with its namespace and name.
 pub type Entry<'a> = (&'a (String, String), &'a Row);

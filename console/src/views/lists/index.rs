@@ -6,7 +6,7 @@ use crate::page::{Page, View};
 use crate::route::Route;
 use crate::{icons, ui};
 use maud::{Markup, html};
-use rkube_kubectl_core::discovery::ApiResource;
+use rkube_cli::discovery::ApiResource;
 use std::collections::BTreeMap;
 
 /// The groups that most users look for. The others follow in alphabetical order.

@@ -19,8 +19,8 @@ use crate::ui::{self, Tone};
 use crate::{icons, watch};
 use maud::{Markup, html};
 use rkube_api::selector::LabelSelector;
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::discovery::ApiResource;
+use rkube_cli::client::query;
+use rkube_cli::discovery::ApiResource;
 
 /// The parameter with the label selector, which the API server applies.
 pub const SELECTOR: &str = "selector";

@@ -111,7 +111,7 @@ mod tests {
     use super::super::row::Row;
     use super::*;
     use crate::watch;
-    use rkube_kubectl_core::discovery::ApiResource;
+    use rkube_cli::discovery::ApiResource;
     use serde_json::json;
 
     fn sorted(

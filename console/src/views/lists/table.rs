@@ -13,7 +13,7 @@ use crate::usage::{self, Cells};
 use crate::watch::Objects;
 use jiff::Timestamp;
 use maud::{Markup, html};
-use rkube_kubectl_core::discovery::ApiResource;
+use rkube_cli::discovery::ApiResource;
 use rkube_why::object::counted;
 use std::collections::BTreeMap;
 use std::rc::Rc;

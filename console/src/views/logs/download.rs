@@ -5,7 +5,7 @@ use crate::source::Feed;
 use futures::StreamExt;
 use rkube_api::kinds::POD;
 use rkube_api::uri::escape;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::cell::RefCell;
@@ -59,7 +59,7 @@ async fn send(
     while let Some(chunk) = log.next().await.transpose()? {
         *sent += chunk.len();
         if *sent > MAX_BYTES {
-            return Err(rkube_kubectl_core::error::Error::msg("a download has at most 128 MiB"));
+            return Err(rkube_cli::error::Error::msg("a download has at most 128 MiB"));
         }
         // A chunk may end within a character.
         pending.extend(chunk);

@@ -3,9 +3,9 @@
 use crate::ansi::{self, Run};
 use crate::app::Exit;
 use jiff::{SignedDuration, Timestamp};
-use rkube_kubectl_core::client::Http;
-use rkube_kubectl_core::error::Error;
-use rkube_kubectl_core::logs::{self, LongLines, Novelty, Position};
+use rkube_cli::client::Http;
+use rkube_cli::error::Error;
+use rkube_cli::logs::{self, LongLines, Novelty, Position};
 use rkube_wire::diagnostics::DELETED_POD_PARAMETER;
 use serde::Serialize;
 use std::cell::Cell;

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
     use crate::app::Workload;
     use crate::testing::{self, MARKUP};
-    use rkube_kubectl_core::io::Io;
+    use rkube_cli::io::Io;
     use serde_json::{Value, json};
 
     fn pod(name: &str, containers: Value) -> Rc<Pod> {

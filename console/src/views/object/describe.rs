@@ -9,8 +9,8 @@ use rkube_api::kinds::POD;
 use rkube_api::object::text;
 use rkube_api::selector::LabelSelector;
 use rkube_api::text::shortened;
-use rkube_kubectl_core::client::{TABLE, query};
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::client::{TABLE, query};
+use rkube_cli::error::{Error, Result};
 use std::time::Duration;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

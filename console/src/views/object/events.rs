@@ -6,7 +6,7 @@ use crate::page::Page;
 use crate::ui;
 use maud::{Markup, html};
 use rkube_api::kinds::EVENT;
-use rkube_kubectl_core::client::query;
+use rkube_cli::client::query;
 
 const PAGE_ROWS: usize = 20;
 

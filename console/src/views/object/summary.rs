@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::object::{list, text};
 use rkube_api::text::shortened;
-use rkube_kubectl_core::client::query;
+use rkube_cli::client::query;
 use rkube_why::ObjectRef;
 use rkube_why::object::time;
 use serde_json::Value;

@@ -4,8 +4,8 @@
 //! process without one. So a second process waits for the end of its stdin and then sends SIGHUP to the shell. This
 //! also works if the console is killed.
 
-use rkube_kubectl_core::client::Http;
-use rkube_kubectl_core::stream::{self, Streams};
+use rkube_cli::client::Http;
+use rkube_cli::stream::{self, Streams};
 use rkube_streaming::spdy::Process;
 use serde_json::Value;
 use std::time::Duration;

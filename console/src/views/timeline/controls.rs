@@ -6,7 +6,7 @@ use crate::route::Route;
 use crate::{icons, ui};
 use jiff::Timestamp;
 use maud::{Markup, html};
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::error::{Error, Result};
 use rkube_wire::history::History;
 use std::collections::BTreeSet;
 

@@ -2,8 +2,8 @@
 
 use crate::route::Route;
 use jiff::{SignedDuration, Timestamp};
-use rkube_kubectl_core::at::Time;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::at::Time;
+use rkube_cli::error::{Error, Result};
 
 pub const PRESETS: [&str; 6] = ["5m", "15m", "1h", "6h", "24h", "7d"];
 const DEFAULT_SINCE: &str = "1h";

@@ -8,7 +8,7 @@ use crate::route::{NO_NAMESPACE, is_path_segment};
 use crate::source::Missing;
 use rkube_api::kinds::{EVENT, POD};
 use rkube_api::uri::escape;
-use rkube_kubectl_core::error::Error;
+use rkube_cli::error::Error;
 use rkube_why::ObjectRef;
 use std::collections::HashSet;
 

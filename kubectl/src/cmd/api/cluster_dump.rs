@@ -1,10 +1,10 @@
 //! `cluster-info dump`: dumps the nodes, and the objects and logs of some namespaces, for debugging.
 
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::client::{JSON, escape};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::{Format, OutputFlags};
+use rkube_cli::client::{JSON, escape};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::{Format, OutputFlags};
 use serde_json::Value;
 use std::path::Path;
 
@@ -117,7 +117,7 @@ async fn logs(ctx: &Context, args: &DumpArgs, namespace: &str) -> Result<()> {
     for pod in list(&pods["items"]) {
         let name = text(&pod["metadata"]["name"]);
         let mut all = Vec::new();
-        for container in rkube_kubectl_core::pods::containers(pod, true) {
+        for container in rkube_cli::pods::containers(pod, true) {
             let head = format!(
                 "==== START logs for container {container} of pod {namespace}/{name} ====\n"
             );

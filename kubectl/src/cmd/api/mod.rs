@@ -4,11 +4,11 @@ pub mod cluster_dump;
 
 use rkube_api::object::{list, text};
 use rkube_api::terminal::escape;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::discovery::ApiResource;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
-use rkube_kubectl_core::printers::{json, yaml};
+use rkube_cli::context::Context;
+use rkube_cli::discovery::ApiResource;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::tabwriter::{TABLE, align};
+use rkube_cli::printers::{json, yaml};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 

@@ -1,14 +1,14 @@
 //! The commands `apply set-last-applied`, `view-last-applied` and `edit-last-applied`.
 
 use rkube_api::meta::LAST_APPLIED;
-use rkube_kubectl_core::annotation::{last_applied, unannotated};
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::printers::{json, yaml};
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, TargetFlags};
+use rkube_cli::annotation::{last_applied, unannotated};
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::printers::{json, yaml};
+use rkube_cli::resource::{self, Info, ObjectQuery, TargetFlags};
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]

@@ -2,9 +2,9 @@
 
 pub mod last_applied;
 
-use rkube_kubectl_core::apply::{ApplyOptions, apply_all, read};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::apply::{ApplyOptions, apply_all, read};
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 
 /// Apply a configuration to a resource by file name or stdin.
 #[derive(clap::Args, Debug)]

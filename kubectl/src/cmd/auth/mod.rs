@@ -3,10 +3,10 @@
 pub mod reconcile;
 
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
-use rkube_kubectl_core::printers::{Format, OutputFlags};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::tabwriter::{TABLE, align};
+use rkube_cli::printers::{Format, OutputFlags};
 use serde_json::{Value, json};
 
 /// Inspect authorization.

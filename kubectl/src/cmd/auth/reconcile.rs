@@ -1,11 +1,11 @@
 //! `auth reconcile`: ensures that roles and bindings have at least the rules and subjects of a manifest.
 
 use rkube_api::object::list;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{self, Info};
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{self, Info};
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]
@@ -61,11 +61,7 @@ async fn reconcile_object(ctx: &Context, args: &ReconcileArgs, info: &Info) -> R
     let extra: Vec<Value> = has.iter().filter(|h| !covers(desired, h)).cloned().collect();
     if binding && live["roleRef"] != with_group(&info.object["roleRef"]) && !try_only {
         // The roleRef of a binding is immutable, so the binding is replaced.
-        http.delete(
-            &info.path(),
-            &rkube_kubectl_core::deletion::options(None, "Background", false),
-        )
-        .await?;
+        http.delete(&info.path(), &rkube_cli::deletion::options(None, "Background", false)).await?;
         let made =
             http.create(&format!("{}{query}", info.collection()), info.object.clone()).await?;
         return args.change.report(ctx, info, &made, "reconciled");
@@ -112,9 +108,9 @@ fn details(
             _ => format!("extra {what}"),
         };
         ctx.io.line(format!("\t{how}:"));
-        items.iter().for_each(|i| {
-            ctx.io.line(format!("\t\t{}", rkube_kubectl_core::printers::json::compact(i)))
-        });
+        items
+            .iter()
+            .for_each(|i| ctx.io.line(format!("\t\t{}", rkube_cli::printers::json::compact(i))));
     }
 }
 

@@ -6,9 +6,9 @@ use crate::cmd::set::common::pod_spec;
 use clap::builder::StyledStr;
 use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
-use rkube_kubectl_core::{discovery, pods, resource};
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
+use rkube_cli::{discovery, pods, resource};
 use serde_json::json;
 
 /// A completion candidate.

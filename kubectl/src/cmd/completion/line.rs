@@ -2,7 +2,7 @@
 
 use crate::cli;
 use clap::{Arg, Command};
-use rkube_kubectl_core::flags::GlobalFlags;
+use rkube_cli::flags::GlobalFlags;
 
 /// A partially typed command line.
 pub struct Line<'a> {

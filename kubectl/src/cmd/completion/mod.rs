@@ -6,9 +6,9 @@ mod wanted;
 
 use crate::cli;
 use line::Line;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Io;
 use std::ffi::OsString;
 use wanted::Wanted;
 

@@ -3,11 +3,11 @@
 mod set;
 
 use base64::Engine;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
-use rkube_kubectl_core::printers::{OutputFlags, yaml};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
+use rkube_cli::printers::tabwriter::{TABLE, align};
+use rkube_cli::printers::{OutputFlags, yaml};
 use serde_json::{Value, json};
 use set::CredentialFlags;
 

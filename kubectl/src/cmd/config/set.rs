@@ -1,10 +1,10 @@
 //! `config set`, `config unset` and `config set-credentials`: edit individual kubeconfig values.
 
 use base64::Engine;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
-use rkube_kubectl_core::values::entry;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
+use rkube_cli::values::entry;
 use serde_json::{Map, Value, json};
 
 const BOOLEAN_FIELDS: [&str; 3] = ["insecure-skip-tls-verify", "disable-compression", "colors"];
@@ -253,10 +253,9 @@ fn remove_path(value: &mut Value, fields: &[&str]) {
 /// Loads the kubeconfig. A file from `--kubeconfig` that does not exist yet counts as empty.
 pub fn load(ctx: &Context) -> Result<Kubeconfig> {
     match (&ctx.flags.kubeconfig, Kubeconfig::load(&ctx.flags)) {
-        (Some(file), Err(_)) if !std::path::Path::new(file).exists() => Ok(Kubeconfig {
-            value: rkube_kubectl_core::kubeconfig::empty(),
-            files: vec![file.into()],
-        }),
+        (Some(file), Err(_)) if !std::path::Path::new(file).exists() => {
+            Ok(Kubeconfig { value: rkube_cli::kubeconfig::empty(), files: vec![file.into()] })
+        }
         (_, loaded) => loaded,
     }
 }

@@ -1,9 +1,9 @@
 //! The commands `create deployment`, `create job` and `create cronjob`.
 
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource;
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]

@@ -4,10 +4,10 @@ use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::cmd::set::env::check_name;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::kustomize::hash;
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::kustomize::hash;
+use rkube_cli::values::key_value;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 

@@ -1,12 +1,12 @@
 //! Creates one object that was built from flags, or prints it in a dry run.
 
 use rkube_api::object;
-use rkube_kubectl_core::annotation::modified;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun, ValidateFlag};
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info};
+use rkube_cli::annotation::modified;
+use rkube_cli::change::{ChangeFlags, DryRun, ValidateFlag};
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info};
 use serde_json::Value;
 
 /// The flags shared by commands that generate an object from flags.

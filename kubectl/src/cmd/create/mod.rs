@@ -10,13 +10,13 @@ pub mod rbac;
 use self::make::{create_from_flags, send};
 use crate::cmd::create::make::CreateFlags;
 use data::DataFlags;
-use rkube_kubectl_core::annotation::modified;
-use rkube_kubectl_core::change::{ChangeFlags, ValidateFlag};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::error_positions::with_positions;
-use rkube_kubectl_core::manifest::{FileFlags, Manifest};
-use rkube_kubectl_core::resource::{self, Info};
+use rkube_cli::annotation::modified;
+use rkube_cli::change::{ChangeFlags, ValidateFlag};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::error_positions::with_positions;
+use rkube_cli::manifest::{FileFlags, Manifest};
+use rkube_cli::resource::{self, Info};
 
 /// Create a resource from a file, from stdin, or by flags.
 #[derive(clap::Args, Debug)]
@@ -190,7 +190,7 @@ async fn from_files(ctx: &Context, args: &CreateArgs) -> Result<()> {
     let mut errors = Vec::new();
     for mut info in selected {
         if args.edit {
-            let text = rkube_kubectl_core::printers::yaml::to_string(&info.object);
+            let text = rkube_cli::printers::yaml::to_string(&info.object);
             match edited(ctx, args, info, text).await? {
                 Some(made) => info = made,
                 None => {

@@ -1,9 +1,9 @@
 //! The commands `create service` and `create ingress`.
 
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::values::key_value;
 use serde_json::{Value, json};
 
 #[derive(clap::Subcommand, Debug)]

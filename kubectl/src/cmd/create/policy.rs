@@ -2,8 +2,8 @@
 
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use rkube_api::selector::{LabelSelector, Operator};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use serde_json::{Map, Value, json};
 
 #[derive(clap::Args, Debug)]

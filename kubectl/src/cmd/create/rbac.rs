@@ -1,11 +1,11 @@
 //! The commands `create role`, `clusterrole`, `rolebinding`, `clusterrolebinding`, `serviceaccount` and `token`.
 
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use rkube_kubectl_core::client::escape;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::{Format, OutputFlags};
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::client::escape;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::{Format, OutputFlags};
+use rkube_cli::values::key_value;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,7 +96,7 @@ pub struct TokenArgs {
     #[arg(long, value_delimiter = ',')]
     audience: Vec<String>,
     /// Requested lifetime of the token, such as 1h
-    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0", hide_default_value = true)]
+    #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "0", hide_default_value = true)]
     duration: Duration,
     /// Kind of the object whose deletion invalidates the token: Pod, Secret or Node
     #[arg(long, default_value = "", hide_default_value = true)]

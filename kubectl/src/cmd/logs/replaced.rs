@@ -5,11 +5,11 @@ use futures::future::try_join_all;
 use jiff::Timestamp;
 use rkube_api::object::name;
 use rkube_api::selector::LabelSelector;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::logs::replaced::{Log, Reader, may_own};
-use rkube_kubectl_core::logs::{Line, LongLines, Novelty, Position, Request};
-use rkube_kubectl_core::{pods, resource};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::logs::replaced::{Log, Reader, may_own};
+use rkube_cli::logs::{Line, LongLines, Novelty, Position, Request};
+use rkube_cli::{pods, resource};
 use serde_json::Value;
 
 /// The kinds whose pods are named after them.

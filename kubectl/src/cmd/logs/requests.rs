@@ -3,9 +3,9 @@
 use super::LogsArgs;
 use super::replaced::since;
 use rkube_api::terminal;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource;
 use rkube_wire::requests::{LoggedRequest, RequestLog, site_name};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,12 +5,12 @@ use crate::cmd::describe::owned;
 use crate::describe::deployment::revision;
 use crate::describe::{Page, pod};
 use rkube_api::object::{controller, list, number, text};
-use rkube_kubectl_core::client::escape;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::text::{or_none, selector_text};
-use rkube_kubectl_core::printers::{Format, OutputFlags, tabwriter};
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::client::escape;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::printers::text::{or_none, selector_text};
+use rkube_cli::printers::{Format, OutputFlags, tabwriter};
+use rkube_cli::resource::Info;
 use serde_json::Value;
 
 /// The annotation with the user's reason for a change.

@@ -4,14 +4,14 @@ mod history;
 mod status;
 mod undo;
 
-use rkube_kubectl_core::RESTARTED_AT;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::printers::OutputFlags;
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_cli::RESTARTED_AT;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::printers::OutputFlags;
+use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ enum Sub {
         #[arg(long, short = 'w', num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
         watch: bool,
         /// Time to watch, such as 5m; 0 means no limit
-        #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0")]
+        #[arg(long, value_parser = rkube_cli::duration::parse_flag, default_value = "0")]
         timeout: Duration,
         /// Revision to watch; 0 means the latest
         #[arg(long, default_value_t = 0)]

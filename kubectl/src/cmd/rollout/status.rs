@@ -3,10 +3,10 @@
 use crate::describe::deployment::revision;
 use futures::StreamExt;
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::client::JSON;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::client::JSON;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::Info;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ async fn follow(ctx: &Context, info: &Info, watch: bool, revision: i64) -> Resul
             last_printed = text;
         }
         if !done {
-            ctx.io.waiting(&rkube_kubectl_core::progress::until_ready(&info.shown(), object));
+            ctx.io.waiting(&rkube_cli::progress::until_ready(&info.shown(), object));
         }
         Ok(done || !watch)
     };

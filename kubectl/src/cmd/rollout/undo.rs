@@ -6,11 +6,11 @@ use super::{
 };
 use crate::describe::{Page, pod};
 use rkube_api::meta::LAST_APPLIED;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::Info;
 use serde_json::{Value, json};
 
 /// Rolls back to a revision; 0 means the previous one.

@@ -1,12 +1,12 @@
 //! Code that the `set` subcommands share.
 
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::PatchType;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::manifest::FileFlags;
-use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
-use rkube_kubectl_core::threeway;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::PatchType;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::manifest::FileFlags;
+use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_cli::threeway;
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

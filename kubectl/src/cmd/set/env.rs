@@ -2,10 +2,10 @@
 
 use base64::Engine;
 use rkube_api::object::{list as items, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info};
-use rkube_kubectl_core::values::key_value;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info};
+use rkube_cli::values::key_value;
 use serde_json::{Value, json};
 
 /// The sources of variables other than the command line.

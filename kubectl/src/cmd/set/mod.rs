@@ -6,10 +6,10 @@ pub mod references;
 
 use common::{Common, objects, pod_spec, send};
 use rkube_api::object::text;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info};
-use rkube_kubectl_core::values::{entry, key_value};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info};
+use rkube_cli::values::{entry, key_value};
 use serde_json::Value;
 
 /// Set specific features on objects.

@@ -4,9 +4,9 @@ use super::common::{Common, objects, pod_spec, send};
 use crate::cmd::create::policy::selector_value;
 use crate::cmd::create::rbac::{named_subjects, service_account_subject};
 use rkube_api::object::list;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::{self, Info};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::{self, Info};
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

@@ -1,10 +1,10 @@
 //! Shows what an undo would do besides its own writes, by executing those writes in a plan.
 
 use super::{Step, execute};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::plan_text;
-use rkube_kubectl_core::simulation::on_copy;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::plan_text;
+use rkube_cli::simulation::on_copy;
 
 /// Prints the consequences. Returns why data is at risk, if it is.
 pub async fn show(ctx: &Context, steps: &[Step]) -> Result<Option<String>> {

@@ -10,13 +10,13 @@ use restore::Restored;
 use rkube_api::meta::{metadata_str, str_at};
 use rkube_api::object;
 use rkube_api::terminal::escape;
-use rkube_kubectl_core::annotation::CONFLICT_RETRIES;
-use rkube_kubectl_core::at;
-use rkube_kubectl_core::change::{ChangeFlags, DryRun};
-use rkube_kubectl_core::client::{PatchType, escape as escape_path};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result, found};
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::annotation::CONFLICT_RETRIES;
+use rkube_cli::at;
+use rkube_cli::change::{ChangeFlags, DryRun};
+use rkube_cli::client::{PatchType, escape as escape_path};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result, found};
+use rkube_cli::resource::Info;
 use rkube_wire::diff::Diff;
 use rkube_wire::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
 use serde_json::{Value, json};
@@ -393,7 +393,7 @@ impl Undo<'_> {
             return http.post(&format!("{}{query}", self.info.collection()), &object).await;
         };
         let path = self.info.path();
-        let patch = rkube_kubectl_core::threeway::json_merge_two_way(live, &object);
+        let patch = rkube_cli::threeway::json_merge_two_way(live, &object);
         for _ in 0..CONFLICT_RETRIES {
             match http.put(&format!("{path}{query}"), &object).await {
                 Err(error) if error.is_conflict() => object = http.get(&path).await?,

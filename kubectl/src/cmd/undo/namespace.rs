@@ -5,8 +5,8 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_api::object;
 use rkube_api::object::{condition, controller, is_finished, is_terminating, list};
 use rkube_api::terminal::escape;
-use rkube_kubectl_core::error::Result;
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::error::Result;
+use rkube_cli::resource::Info;
 use rkube_wire::history::{Operation, at_prefix};
 use serde_json::Value;
 

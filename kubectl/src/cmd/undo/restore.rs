@@ -6,9 +6,9 @@ use rkube_api::meta::LAST_APPLIED;
 use rkube_api::meta::{metadata_str, str_at};
 use rkube_api::object;
 use rkube_api::object::{controller, list};
-use rkube_kubectl_core::edit::without_server_fields;
-use rkube_kubectl_core::threeway;
-use rkube_kubectl_core::values::remove;
+use rkube_cli::edit::without_server_fields;
+use rkube_cli::threeway;
+use rkube_cli::values::remove;
 use serde_json::Value;
 
 /// The labels from which a Job's selector is generated.

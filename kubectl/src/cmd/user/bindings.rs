@@ -2,8 +2,8 @@
 
 use rkube_api::kinds::{CLUSTER_ROLE_BINDING, Kind, ROLE_BINDING};
 use rkube_api::object::{list, name, namespace, text};
-use rkube_kubectl_core::client::Http;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::client::Http;
+use rkube_cli::error::Result;
 use rkube_wire::users::{LABEL, is_subject};
 use serde_json::{Value, json};
 

@@ -8,9 +8,9 @@ use rkube_api::pod_security::{
     ENFORCE, LATEST, LOOPBACK_PORTS, Level, POD_TEMPLATE_PATHS, confines, describe, violations,
     without_loopback_ports,
 };
-use rkube_kubectl_core::client::{Http, escape};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::client::{Http, escape};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use rkube_wire::users;
 use serde_json::json;
 

@@ -1,10 +1,10 @@
 //! Runs an operation on the server, and shows its progress.
 
 use super::successors::Successors;
-use rkube_kubectl_core::client::query;
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
+use rkube_cli::client::query;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::io::Io;
 use rkube_streaming::link::{self, CHUNK_BYTES, Frame, Lost, Sender};
 use rkube_wire::volumes::{Action, PATH, PROTOCOL, Request, Source, size_text};
 use serde::de::DeserializeOwned;

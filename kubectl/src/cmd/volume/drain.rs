@@ -5,9 +5,9 @@ use rkube_api::claims::LOCAL_NODE;
 use rkube_api::extensions::linked_paths;
 use rkube_api::extensions::standby::ROLES;
 use rkube_api::object::{list, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::resource::Info;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::resource::Info;
 use rkube_wire::volumes::Action;
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@ use super::deleted;
 use rkube_api::extensions::compose::NAME;
 use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use std::collections::BTreeSet;
 
 /// A namespace and the name of a claim.

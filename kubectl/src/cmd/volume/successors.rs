@@ -3,8 +3,8 @@
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds::POD;
 use rkube_api::object::{claims_of, is_finished, is_terminating, text, uid};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::context::Context;
+use rkube_cli::error::Result;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;

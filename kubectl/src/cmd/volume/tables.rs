@@ -3,7 +3,7 @@
 use crate::listing::Output;
 use jiff::Timestamp;
 use rkube_api::registry::human_duration;
-use rkube_kubectl_core::context::Context;
+use rkube_cli::context::Context;
 use rkube_wire::volumes::deleted::Deleted;
 use rkube_wire::volumes::standby::{State, Status};
 use rkube_wire::volumes::{Backup, Row, Unclaimed, size_text};

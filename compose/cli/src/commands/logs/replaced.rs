@@ -5,10 +5,10 @@ use crate::session::label;
 use crate::state::OwnedWorkload;
 use crate::tracker::Tracker;
 use rkube_api::extensions::compose::workload_of;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::logs::LongLines;
+use rkube_cli::logs::replaced::{Log, Reader, may_own};
 use rkube_compose_planner::{labels, names};
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::logs::LongLines;
-use rkube_kubectl_core::logs::replaced::{Log, Reader, may_own};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

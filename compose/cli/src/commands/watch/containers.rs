@@ -5,9 +5,9 @@ use crate::file_sync::{self, Route, Transfer};
 use crate::state::container_status as status;
 use http::Method;
 use rkube_api::object::{is_finished, name, text};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::stream::{self, Streams};
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
+use rkube_cli::stream::{self, Streams};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ impl Containers<'_> {
     /// Runs a command and prints its output.
     pub async fn exec(&self, ctx: &Context, pod: &Value, command: &[String]) -> Result<()> {
         let mut info =
-            rkube_kubectl_core::resource::bare(ctx, ctx.resource("pods").await?, name(pod)).await?;
+            rkube_cli::resource::bare(ctx, ctx.resource("pods").await?, name(pod)).await?;
         info.namespace = Some(self.namespace.to_owned());
         let streams =
             Streams { container: self.name.to_owned(), quiet: true, ..Streams::default() };

@@ -4,11 +4,11 @@ use super::events::{Changes, canonical};
 use crate::file_sync::Transfer;
 use crate::file_sync::scan::{Difference, Scan, Visit, join, local_path, relative};
 use rkube_api::extensions::file_sync::{Change, Entry, Kind};
+use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::Model;
 use rkube_compose_planner::model::{Hook, WatchAction, WatchRule};
 use rkube_dockerfile::ignore::Ignore;
 use rkube_dockerfile::path::clean;
-use rkube_kubectl_core::error::{Error, Result};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -55,7 +55,7 @@ impl Rule {
             let context = service.build.as_ref().map(|build| {
                 let context = Path::new(&build.context);
                 let dockerfile = build.dockerfile.as_ref().map(|file| context.join(file));
-                let ignore = rkube_kubectl_core::build::read_ignore(context, dockerfile.as_deref());
+                let ignore = rkube_cli::build::read_ignore(context, dockerfile.as_deref());
                 ignore.map(|ignore| (canonical(context), ignore))
             });
             let mut new = Self::new(rule, context.transpose()?).map_err(|why| {

@@ -9,7 +9,7 @@ use super::definition::Fragment;
 use super::flags::FLAGS;
 use super::translate::{Directories, translate};
 use clap::Parser;
-use rkube_kubectl_core::error::Result;
+use rkube_cli::error::Result;
 use serde_json::{Value, json};
 
 #[derive(Parser)]

@@ -159,7 +159,7 @@ impl<'a> Oracle<'a> {
     }
 }
 
-fn ours(args: &RunArgs, directories: &Directories) -> rkube_kubectl_core::error::Result<Value> {
+fn ours(args: &RunArgs, directories: &Directories) -> rkube_cli::error::Result<Value> {
     let mut description = normalized(&translate(args, directories)?, directories)?;
     description["flags"] = json!([args.rm, args.publish_all]);
     Ok(description)
@@ -179,10 +179,7 @@ fn theirs(mut created: Created, directories: &Directories) -> Value {
 }
 
 /// The loaded project, without the differences that have no effect.
-fn normalized(
-    fragment: &Fragment,
-    directories: &Directories,
-) -> rkube_kubectl_core::error::Result<Value> {
+fn normalized(fragment: &Fragment, directories: &Directories) -> rkube_cli::error::Result<Value> {
     let loader = Loader { name: "app", flags: &Default::default(), directories };
     let mut model = loader.load(&fragment.document("app"))?.model;
     let mut service = model["services"]["app"].take();
