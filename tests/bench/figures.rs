@@ -1,11 +1,10 @@
 //! Runs the benchmarks and prints each result with its target and, where there is one, a baseline or a competitor from
 //! the same run.
 //!
-//! `make bench` runs all but the largest groups; `cargo bench --bench figures -- NAME…` runs those named. Needs root
-//! and an otherwise idle machine. Each group's heading shows the machine's current speed, because shared machines vary
-//! by a factor of three from one minute to the next. The load comes from a separate process (`load`), so that it does
-//! not count as server CPU. A name selects all groups with that prefix: `kv` selects `kv-puts`, `kv-memory` and
-//! `kv-failover`.
+//! `make bench` runs all groups; `cargo bench --bench figures -- NAME…` runs those named. Needs root and an otherwise
+//! idle machine. Each group's heading shows the machine's current speed, because shared machines vary by a factor of
+//! three from one minute to the next. The load comes from a separate process (`load`), so that it does not count as
+//! server CPU. A name selects all groups with that prefix: `creates` also selects `creates-members`.
 
 mod api;
 mod beside_build;
@@ -28,7 +27,6 @@ mod policies;
 mod process;
 mod requests;
 mod scale;
-mod scheduler;
 mod services;
 mod standby;
 mod up;
@@ -111,23 +109,14 @@ const GROUPS: &[Group] = &[
     group("fairness", false, || show(fairness::floods())),
     group("scale", false, || show(scale::hollow())),
     group("scale-back", false, || show(scale::memory_after_churn())),
-    group("leases", false, || show(scale::steady_leases(30_000))),
-    group("large-1000", false, || show(large::cluster(1000, 30))),
-    group("large-3000", false, || show(large::cluster(3000, 30))),
-    group("large-10000", false, || show(large::cluster(10_000, 30))),
-    group("large-nodes", false, || show(large::cluster(30_000, 1))),
-    group("large-pods", false, || show(large::cluster(10_000, 100))),
+    group("large", false, || show(large::cluster())),
     group("workloads", false, || show(workloads::thousand_pods())),
     group("workloads-ended", false, || show(workloads::finished_jobs())),
     group("explain", false, || show(explain::commands())),
     group("notifications", false, || show(explain::notifications())),
     group("history", false, || show(explain::write_cost())),
     group("console", true, || show(console::all())),
-    group("scheduler", false, || show(scheduler::alone::decisions())),
-    group("scheduler-api", false, || show(scheduler::through_api::bound())),
     group("kv-puts", false, kv::puts),
-    group("kv-memory", false, kv::memory),
-    group("kv-failover", false, kv::failover),
     group("policies", true, || show(policies::one_pod_more())),
     group("services", true, || show(services::programmed())),
     group("dns", false, || show(dns::answers())),
@@ -144,9 +133,6 @@ const GROUPS: &[Group] = &[
     group("docker", true, || show(docker::commands())),
     group("idle", true, || show(node::idle())),
 ];
-
-/// Groups that run only when named: they take 50 minutes and 8 GiB.
-const OPT_IN_GROUPS: [&str; 2] = ["large-nodes", "large-pods"];
 
 fn main() -> ExitCode {
     // `cargo bench` adds `--bench`.
@@ -167,13 +153,11 @@ fn main() -> ExitCode {
         group.name.strip_prefix(arg.as_str()).is_some_and(|r| r.is_empty() || r.starts_with('-'))
     };
     let chosen = |group: &&Group| {
-        if args.is_empty() {
-            !OPT_IN_GROUPS.contains(&group.name)
-        } else if up::is_isolated() {
+        if up::is_isolated() {
             // The parent process runs the other groups with this prefix.
             args == [group.name]
         } else {
-            args.iter().any(|arg| means(arg, group))
+            args.is_empty() || args.iter().any(|arg| means(arg, group))
         }
     };
     for group in GROUPS.iter().filter(chosen) {

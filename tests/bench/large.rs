@@ -1,4 +1,4 @@
-//! Fills a large cluster as fast as possible and compares the results with upstream's SLOs.
+//! Fills a cluster of 1,000 nodes as fast as possible and compares the results with upstream's SLOs.
 //!
 //! For each simulated node there is a Deployment, a hundred per namespace, and a connection that watches the node's
 //! pods as a kubelet does. A pod has started when that watch shows it running.
@@ -15,21 +15,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
+const NODES: usize = 1000;
+const REPLICAS: u32 = 30;
 const IN_A_NAMESPACE: usize = 100;
-/// Limits on concurrently starting Deployments and on their total pods.
-const MAX_STARTING: (usize, usize) = (16, 500);
+/// The limit on concurrently starting Deployments.
+const MAX_STARTING: usize = 16;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const IDLE_PERIOD: Duration = Duration::from_secs(20);
 
 /// One semaphore per Deployment, with a permit for each running pod.
 type Running = Arc<[Semaphore]>;
 
-/// Measures a cluster of `nodes` nodes with `replicas` pods each.
-pub fn cluster(nodes: usize, replicas: u32) -> Vec<Measurement> {
+/// Measures the load, the idle cluster afterwards, and a restart.
+pub fn cluster() -> Vec<Measurement> {
     descriptors::raise().expect("a descriptor for each node");
     let (server, _) = Server::start();
-    let hollow = HollowNodes::start(&server, nodes);
-    let mut results = block_on(measure(&server, nodes, replicas));
+    let hollow = HollowNodes::start(&server, NODES);
+    let mut results = block_on(measure(&server));
     hollow.stop();
     let (server, took) = Server::start_in(server.stop());
     let bound = took.as_secs_f64() + load(&server.kubeconfig(), &["binds", "1"])[0].recip();
@@ -49,15 +51,15 @@ fn at_most(name: &'static str, value: f64, unit: &'static str, limit: f64) -> Me
     Measurement { name, value, unit, target: Target::Below(limit), note: String::new() }
 }
 
-async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measurement> {
+async fn measure(server: &Server) -> Vec<Measurement> {
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
-    let running = watch_as_nodes(&credentials, nodes).await;
-    let pods = nodes * replicas as usize;
+    let running = watch_as_nodes(&credentials).await;
+    let pods = NODES * REPLICAS as usize;
     let began = Instant::now();
     let before = cpu_all_us(server.pid());
     let mut calls = Vec::new();
     let starts = tokio::select! {
-        starts = fill(&credentials, running, replicas) => starts,
+        starts = fill(&credentials, running) => starts,
         () = probe(&credentials, &mut calls) => unreachable!("the probe never returns"),
     };
     let rate = pods as f64 / began.elapsed().as_secs_f64();
@@ -71,9 +73,7 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measuremen
     let before = cpu_all_us(server.pid());
     tokio::time::sleep(IDLE_PERIOD).await;
     let rest = (cpu_all_us(server.pid()) - before) / IDLE_PERIOD.as_micros() as f64 * 100.0;
-    // The memory target applies to 300,000 pods and grows in proportion above that.
     let peak = peak_mib(server);
-    let memory_limit = 4096.0 * (pods as f64 / 3e5).max(1.0);
     vec![
         Measurement {
             note: format!("{pods} pods at {rate:.0}/s; server CPU per pod {cpu:.0} µs"),
@@ -85,19 +85,15 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measuremen
         at_most("server CPU afterwards", rest, "% core", 100.0),
         Measurement {
             note: format!("{:.1} KiB per pod; {events} events", peak * 1024.0 / pods as f64),
-            ..at_most("the server's memory at its peak", peak, "MiB", memory_limit)
+            ..at_most("the server's memory at its peak", peak, "MiB", 4096.0)
         },
     ]
 }
 
-async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
-    let running: Running = (0..nodes).map(|_| Semaphore::new(0)).collect();
-    // The server accepts connections up to half its descriptor limit; beyond that, nodes share connections.
-    let mut connections = Vec::new();
-    for _ in 0..nodes.min(descriptors::limit() / 2 - 100) {
-        connections.push(credentials.multiplexed().await.expect("a connection"));
-    }
-    for (node, mut connection) in (0..nodes).zip(connections.into_iter().cycle()) {
+async fn watch_as_nodes(credentials: &Credentials) -> Running {
+    let running: Running = (0..NODES).map(|_| Semaphore::new(0)).collect();
+    for node in 0..NODES {
+        let mut connection = credentials.multiplexed().await.expect("a connection");
         let path = format!(
             "https://localhost/api/v1/pods?watch=true&allowWatchBookmarks=true&timeoutSeconds=7200\
              &fieldSelector=spec.nodeName%3Dhollow-{node}"
@@ -121,7 +117,7 @@ async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
 }
 
 /// Creates all Deployments. Returns the seconds that each took to start.
-async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec<f64> {
+async fn fill(credentials: &Credentials, running: Running) -> Vec<f64> {
     let mut connection = credentials.connect().await;
     let total = running.len();
     for team in 0..total.div_ceil(IN_A_NAMESPACE) {
@@ -132,13 +128,12 @@ async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec
     let one = async move |connection: &mut Connection, index: usize| {
         let path = format!("/apis/apps/v1/namespaces/team-{}/deployments", index / IN_A_NAMESPACE);
         let began = Instant::now();
-        connection.create(&path, deployment(index, replicas).to_string().into()).await;
-        let all = tokio::time::timeout(START_TIMEOUT, running[index].acquire_many(replicas)).await;
+        connection.create(&path, deployment(index, REPLICAS).to_string().into()).await;
+        let all = tokio::time::timeout(START_TIMEOUT, running[index].acquire_many(REPLICAS)).await;
         assert!(all.is_ok(), "the pods of web-{index} don't start");
         times.send(began.elapsed().as_secs_f64()).expect("a reader");
     };
-    let at_once = MAX_STARTING.0.min(MAX_STARTING.1 / replicas as usize);
-    over(std::slice::from_ref(credentials), at_once, total, one).await;
+    over(std::slice::from_ref(credentials), MAX_STARTING, total, one).await;
     taken.try_iter().collect()
 }
 
@@ -172,7 +167,7 @@ async fn probe(credentials: &Credentials, times: &mut Vec<f64>) {
 }
 
 /// Counts objects with a paginated list, as kubectl does.
-pub async fn count(connection: &mut Connection, query: &str) -> usize {
+async fn count(connection: &mut Connection, query: &str) -> usize {
     #[derive(serde::Deserialize)]
     struct Page {
         metadata: Value,

@@ -309,7 +309,7 @@ pub fn number_after(line: &[u8], text: &[u8]) -> Option<usize> {
 /// Creates pods over 32 connections and watches until the last is bound; prints pods per second
 /// from the first create to the last binding seen, and the seconds the creates alone took.
 async fn binds(credentials: &Credentials, total: usize) {
-    let bound = bindings(credentials, PODS, total).await;
+    let bound = bindings(credentials, total).await;
     let began = Instant::now();
     let bound = async {
         bound.await;
@@ -331,19 +331,15 @@ async fn binds(credentials: &Credentials, total: usize) {
     println!("{} {created}", total as f64 / bound);
 }
 
-/// Starts watching a pod collection. The returned future completes once `total` more pods are bound.
-pub async fn bindings(
-    credentials: &Credentials,
-    pods: &str,
-    total: usize,
-) -> impl Future<Output = ()> + use<> {
+/// Starts watching pods. The returned future completes once `total` more pods are bound.
+async fn bindings(credentials: &Credentials, total: usize) -> impl Future<Output = ()> + use<> {
     let mut connection = credentials.connect().await;
-    let (_, list) = connection.get(&format!("{pods}?limit=1")).await.expect("a list");
+    let (_, list) = connection.get(&format!("{PODS}?limit=1")).await.expect("a list");
     let list: serde_json::Value = serde_json::from_slice(&list).expect("JSON");
     let revision = list["metadata"]["resourceVersion"].as_str().expect("a revision");
     // A pod starts to match this watch when it is bound.
     let path = format!(
-        "{pods}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
+        "{PODS}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
          &resourceVersion={revision}"
     );
     let response = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");

@@ -70,7 +70,7 @@ impl Server {
             .args(["server", "--no-agent", "--log", "warn", "--advertise-address", "127.0.0.1"])
             .args(["--bind-address", "127.0.0.1", "--secure-port", &port.to_string()])
             .args(["--peer-port", &peer_port.to_string()])
-            // Enough pod CIDRs for 32,768 nodes.
+            // Enough pod CIDRs for every simulated node.
             .args(["--cluster-cidr", "10.128.0.0/9"])
             .args(more)
             .arg("--data-dir")

@@ -1,7 +1,7 @@
 //! Benchmarks with hollow nodes in a separate process: ten thousand pods on a thousand nodes.
 
 use crate::connection::Credentials;
-use crate::process::{Server, block_on, cpu_all_us, cpu_us, load, memory_mb, resident_mb, rkube};
+use crate::process::{Server, block_on, cpu_us, load, memory_mb, resident_mb, rkube};
 use crate::{Measurement, Target};
 use rkube_testing::process::{kill_and_reap, with_parent_death_signal};
 use serde_json::Value;
@@ -81,67 +81,6 @@ fn leases(server: &Server) -> Vec<Measurement> {
     ]
 }
 
-/// The cost of heartbeats in a cluster without pods, once all nodes have their pod CIDRs.
-pub fn steady_leases(nodes: usize) -> Vec<Measurement> {
-    /// Longer than the grace period after which a node without heartbeats is NotReady.
-    const PERIOD: Duration = Duration::from_secs(60);
-    let (server, _) = Server::start();
-    let began = Instant::now();
-    let hollow = HollowNodes::start(&server, nodes);
-    let results = block_on(async {
-        let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
-        let mut connection = credentials.connect().await;
-        let mut get = async |path: &str| -> Value {
-            serde_json::from_slice(&connection.get(path).await.expect("a response").1)
-                .expect("JSON")
-        };
-        while get(&format!("/api/v1/nodes/hollow-{}", nodes - 1)).await["spec"]["podCIDR"].is_null()
-        {
-            assert!(began.elapsed() < Duration::from_secs(900), "the last node gets no pod CIDR");
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-        let started = began.elapsed();
-        let mut counters = async || {
-            let revision = get("/api/v1/pods").await["metadata"]["resourceVersion"].take();
-            let revision = revision.as_str().and_then(|text| text.parse().ok());
-            [revision.expect("a revision"), cpu_all_us(server.pid()), cpu_all_us(hollow.pid())]
-        };
-        let before = counters().await;
-        tokio::time::sleep(PERIOD).await;
-        let after = counters().await;
-        let [writes, cpu, nodes_cpu] = [0, 1, 2].map(|at| after[at] - before[at]);
-        let lost = "/api/v1/events?fieldSelector=reason%3DNodeNotReady";
-        let figure =
-            |name, value, unit, target, note| Measurement { name, value, unit, target, note };
-        vec![
-            figure(
-                "server CPU per lease renewal",
-                cpu / writes,
-                "µs",
-                Target::Below(100.0),
-                format!("the nodes {:.0} µs", nodes_cpu / writes),
-            ),
-            figure(
-                "renewals",
-                writes / PERIOD.as_secs_f64(),
-                "/s",
-                Target::Above(nodes as f64 / 10.0 * 0.98),
-                format!("set up in {started:.0?}; {:.0} MB", resident_mb(server.pid())),
-            ),
-            figure(
-                "NodeNotReady events",
-                crate::large::count(&mut connection, lost).await as f64,
-                "",
-                Target::Below(0.0),
-                String::new(),
-            ),
-        ]
-    });
-    hollow.stop();
-    server.stop();
-    results
-}
-
 /// The CPU time of a small durable write after an idle period, in microseconds.
 fn lone_sync() -> f64 {
     let file = tempfile::tempfile().expect("a file");
@@ -180,7 +119,7 @@ impl HollowNodes {
 }
 
 /// Waits until `count` nodes exist without a taint.
-pub fn wait_for_nodes(server: &Server, count: usize) {
+fn wait_for_nodes(server: &Server, count: usize) {
     let deadline = Instant::now() + Duration::from_secs(300);
     block_on(async {
         let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");

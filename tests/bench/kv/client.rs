@@ -7,7 +7,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rkube_etcd_api::kv_client::KvClient;
 use rkube_etcd_api::maintenance_client::MaintenanceClient;
-use rkube_etcd_api::{KeyValue, PutRequest, RangeRequest, StatusRequest, StatusResponse};
+use rkube_etcd_api::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
 use rustls::ClientConfig;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -66,12 +66,6 @@ impl Client {
     pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Status> {
         self.kv.put(PutRequest { key, value }).await?;
         Ok(())
-    }
-
-    /// Reads a key linearizably.
-    pub async fn get(&mut self, key: Bytes) -> Result<Option<KeyValue>, Status> {
-        let request = RangeRequest { key, ..RangeRequest::default() };
-        Ok(self.kv.range(request).await?.into_inner().kvs.pop())
     }
 
     /// Counts the keys with this prefix; linearizable.

@@ -1,12 +1,10 @@
-//! Loopback clusters of etcd or of rkube's store, whose members can be killed with kill -9 and restarted. They are
-//! cleaned up on drop.
+//! Loopback clusters of etcd or of rkube's store. They are cleaned up on drop.
 
-use super::BoxError;
 use super::client::Client;
 use super::tls::Certificates;
+use super::{BoxError, PREFIX};
 use crate::ports::free_port;
-use crate::process::{cpu_all_us, memory_mb};
-use bytes::Bytes;
+use crate::process::cpu_all_us;
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
@@ -22,7 +20,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 /// Timeout for any cluster operation.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a request is resent until one succeeds; this is the resolution of such measurements.
+/// How often a request is resent until one succeeds.
 const RESEND_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a refused connection is retried.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(1);
@@ -39,7 +37,7 @@ pub enum Kind {
 pub struct Spec {
     /// The member's index in `addresses`.
     pub index: usize,
-    /// The data directory; absent before the first start.
+    /// The data directory, which the member creates.
     pub dir: PathBuf,
     pub certificates: Certificates,
     /// The addresses of all members.
@@ -55,8 +53,7 @@ pub struct Address {
 
 struct Member {
     spec: Spec,
-    child: Option<KillOnDrop>,
-    kind: Kind,
+    child: KillOnDrop,
 }
 
 /// A running cluster.
@@ -79,21 +76,20 @@ impl Cluster {
         let ports: Vec<u16> = (0..2 * count).map(|_| free_port()).collect();
         let addresses: Vec<Address> =
             ports.chunks(2).map(|pair| Address { client: pair[0], peer: pair[1] }).collect();
-        let member = |index: usize| Member {
-            spec: Spec {
+        let member = |index: usize| {
+            let spec = Spec {
                 index,
                 dir: dir.path().join(format!("member-{index}")),
                 certificates: certificates.clone(),
                 addresses: addresses.clone(),
-            },
-            child: None,
-            kind,
+            };
+            let log = append_to_log(&dir.path().join(format!("member-{index}.log")));
+            let child = KillOnDrop(spawn_with_log(&mut member_command(kind, &spec), log));
+            Member { spec, child }
         };
         let members = (0..count).map(member).collect();
-        let mut cluster = Cluster { members, tls: certificates.client()?, dir };
-        (0..count).for_each(|index| cluster.spawn(index));
-        // The key does not exist, but any response shows that the member is serving.
-        cluster.all_serve(&Bytes::from_static(b"none"), false).await;
+        let cluster = Cluster { members, tls: certificates.client()?, dir };
+        join_all((0..count).map(|index| cluster.serves(index))).await;
         Ok(cluster)
     }
 
@@ -101,24 +97,12 @@ impl Cluster {
         self.members.len()
     }
 
-    /// Starts a member with its existing data.
-    pub fn spawn(&mut self, index: usize) {
-        let member = &mut self.members[index];
-        let log = append_to_log(&self.dir.path().join(format!("member-{index}.log")));
-        member.child = Some(KillOnDrop(spawn_with_log(&mut member.command(), log)));
-    }
-
-    /// Kills a member with SIGKILL and waits for it to exit.
-    pub fn kill(&mut self, index: usize) {
-        self.members[index].child = None;
-    }
-
     pub async fn connect(&self, index: usize) -> Result<Client, BoxError> {
         Client::connect(self.members[index].spec.addresses[index].client, &self.tls).await
     }
 
-    /// Waits until the member serves a linearizable read of this key. With `must_exist`, the read must find the key.
-    pub async fn serves(&self, index: usize, key: &Bytes, must_exist: bool) {
+    /// Waits until the member serves a linearizable read.
+    async fn serves(&self, index: usize) {
         let serving = async {
             let client = loop {
                 match self.connect(index).await {
@@ -126,10 +110,9 @@ impl Cluster {
                     Err(_) => sleep(RECONNECT_INTERVAL).await,
                 }
             };
-            let read = |_| {
+            let read = || {
                 let mut client = client.clone();
-                let key = key.clone();
-                async move { client.get(key).await.ok().filter(|kv| kv.is_some() || !must_exist) }
+                async move { client.count(PREFIX.as_bytes()).await.ok() }
             };
             first_success(read).await;
         };
@@ -137,12 +120,7 @@ impl Cluster {
         assert!(result.is_ok(), "member {index} does not serve: {}", self.log(index));
     }
 
-    /// Calls [`Self::serves`] for every member.
-    pub async fn all_serve(&self, key: &Bytes, must_exist: bool) {
-        join_all((0..self.len()).map(|index| self.serves(index, key, must_exist))).await;
-    }
-
-    /// Waits until all running members agree on a leader, and returns its index.
+    /// Waits until all members agree on a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let agreed = async {
             loop {
@@ -160,19 +138,9 @@ impl Cluster {
         try_join_all((0..self.len()).map(status_of)).await
     }
 
-    fn pids(&self) -> impl Iterator<Item = u32> {
-        self.members.iter().filter_map(|member| member.child.as_ref()).map(|child| child.id())
-    }
-
     /// The total CPU time of all members since they started, in microseconds.
     pub fn cpu_us(&self) -> f64 {
-        self.pids().map(cpu_all_us).sum()
-    }
-
-    /// The total resident and anonymous memory of all members, in MB.
-    pub fn memory_mb(&self) -> (f64, f64) {
-        let sum = |what| self.pids().map(|pid| memory_mb(pid, what)).sum();
-        (sum("VmRSS:"), sum("RssAnon:"))
+        self.members.iter().map(|member| cpu_all_us(member.child.id())).sum()
     }
 
     /// The tail of a member's log.
@@ -196,21 +164,19 @@ fn leader_of(statuses: &[StatusResponse]) -> Option<usize> {
     statuses.iter().position(is_leader)
 }
 
-impl Member {
-    /// The member's command. The member is killed when this process exits for any reason.
-    fn command(&self) -> Command {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]);
-        match self.kind {
-            Kind::Etcd => etcd(&mut command, &self.spec),
-            Kind::Rkube => {
-                let own = std::env::current_exe().expect("a path of this program");
-                let spec = serde_json::to_string(&self.spec).expect("JSON");
-                command.arg(own).args(["kv-server", &spec]);
-            }
+/// A member's command. The member is killed when this process exits for any reason.
+fn member_command(kind: Kind, spec: &Spec) -> Command {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL"]);
+    match kind {
+        Kind::Etcd => etcd(&mut command, spec),
+        Kind::Rkube => {
+            let own = std::env::current_exe().expect("a path of this program");
+            let spec = serde_json::to_string(spec).expect("JSON");
+            command.arg(own).args(["kv-server", &spec]);
         }
-        command
     }
+    command
 }
 
 /// Configures etcd with its defaults, except for names, ports and TLS on all of them.
@@ -252,13 +218,13 @@ pub fn etcd_version() -> String {
 
 /// Starts an attempt every few milliseconds without waiting for earlier ones, and returns the first success. A request
 /// that a member accepted while it had no leader may hang for seconds.
-pub async fn first_success<T, F: Future<Output = Option<T>>>(attempt: impl Fn(usize) -> F) -> T {
+async fn first_success<T, F: Future<Output = Option<T>>>(attempt: impl Fn() -> F) -> T {
     let mut begun = FuturesUnordered::new();
     let mut ticks = interval(RESEND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = ticks.tick() => begun.push(attempt(begun.len())),
+            _ = ticks.tick() => begun.push(attempt()),
             Some(Some(success)) = begun.next() => return success,
         }
     }

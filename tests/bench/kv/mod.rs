@@ -17,13 +17,12 @@ mod table;
 pub mod tls;
 
 use crate::Target;
-use crate::process::median;
 use bytes::Bytes;
-use cluster::{Cluster, Kind, etcd_version, first_success};
+use cluster::{Cluster, Kind, etcd_version};
 use floor::Floor;
 use load::{PutTarget, Puts, put};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use table::Row;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -36,17 +35,9 @@ const KINDS: [Kind; 2] = [Kind::Etcd, Kind::Rkube];
 const ROUNDS: usize = 4;
 const WARMUP_PUTS: usize = 2000;
 const FLOOR_TIME: Duration = Duration::from_millis(500);
-/// The number of keys stored when memory and restart times are measured.
-const KEYS: usize = 100_000;
-/// Time for memory freed after the last put to be returned to the kernel.
-const SETTLE_DELAY: Duration = Duration::from_secs(2);
-const RESTARTS: usize = 3;
-const FAILOVERS: usize = 5;
 
 /// The target: this many times etcd's put rate, and this many times less CPU per put.
 const TARGET_SPEEDUP: f64 = 3.0;
-const MAX_RESTART_MS: f64 = 500.0;
-const MAX_WRITE_GAP_MS: f64 = 300.0;
 
 /// A load, with its number of puts per round.
 struct Load {
@@ -150,8 +141,8 @@ fn load_rows(load: &Load, mut result: LoadResults) -> Vec<Row> {
         name,
         unit,
         floor,
-        etcd: Some(value(etcd)),
-        rkube: Some(value(rkube)),
+        etcd: value(etcd),
+        rkube: value(rkube),
         goal,
         note: String::new(),
     };
@@ -175,140 +166,4 @@ fn load_rows(load: &Load, mut result: LoadResults) -> Vec<Row> {
         row("  p99".into(), "µs", Some(floor(99)), &p99, None),
         cpu,
     ]
-}
-
-/// Measures memory with 100,000 keys, and the restart time of one member and of all members.
-pub fn memory() {
-    block_on(async {
-        let mut measured = Vec::new();
-        for kind in KINDS {
-            measured.push(MemoryResults::measure(kind).await?);
-        }
-        let both = |value: fn(&MemoryResults) -> f64| {
-            (Some(value(&measured[0])), Some(value(&measured[1])))
-        };
-        let row = |name: &str, unit, (etcd, rkube), goal, note| Row {
-            name: name.into(),
-            unit,
-            floor: None,
-            etcd,
-            rkube,
-            goal,
-            note,
-        };
-        let note =
-            format!("anonymous: {:.0} and {:.0}", measured[0].anonymous, measured[1].anonymous);
-        let soon = || Some(Target::Below(MAX_RESTART_MS));
-        Ok(vec![
-            row("memory with 100,000 keys, all members", "MB", both(|f| f.memory), None, note),
-            row(
-                "a member after kill -9, until it serves",
-                "ms",
-                both(|f| f.one),
-                soon(),
-                "from its start to a linearizable read of the last key".into(),
-            ),
-            row(
-                "all members after kill -9, until they serve",
-                "ms",
-                both(|f| f.all),
-                soon(),
-                "an election included".into(),
-            ),
-        ])
-    });
-}
-
-/// Memory (MB) and restart times (ms) of a cluster with many keys.
-struct MemoryResults {
-    memory: f64,
-    anonymous: f64,
-    one: f64,
-    all: f64,
-}
-
-impl MemoryResults {
-    async fn measure(kind: Kind) -> Result<Self, BoxError> {
-        let mut cluster = Cluster::start(kind).await?;
-        put(&cluster, 256, PutTarget::All, 0..KEYS).await?;
-        check_all_keys_exist(&cluster, KEYS).await?;
-        tokio::time::sleep(SETTLE_DELAY).await;
-        let (memory, anonymous) = cluster.memory_mb();
-        let last = key(KEYS - 1);
-        let mut one = Vec::new();
-        let mut all = Vec::new();
-        for _ in 0..RESTARTS {
-            let follower = (cluster.leader().await + 1) % cluster.len();
-            cluster.kill(follower);
-            let began = Instant::now();
-            cluster.spawn(follower);
-            cluster.serves(follower, &last, true).await;
-            one.push(began.elapsed().as_secs_f64() * 1e3);
-        }
-        for _ in 0..RESTARTS {
-            (0..cluster.len()).for_each(|index| cluster.kill(index));
-            let began = Instant::now();
-            (0..cluster.len()).for_each(|index| cluster.spawn(index));
-            cluster.all_serve(&last, true).await;
-            all.push(began.elapsed().as_secs_f64() * 1e3);
-        }
-        check_all_keys_exist(&cluster, KEYS).await?;
-        Ok(MemoryResults { memory, anonymous, one: median(one), all: median(all) })
-    }
-}
-
-/// Measures the time from killing the leader to the first write that another member acknowledges.
-pub fn failover() {
-    block_on(async {
-        let etcd = gaps(Kind::Etcd).await?;
-        let rkube = gaps(Kind::Rkube).await?;
-        let row = |name: &str, value: &dyn Fn(&[f64]) -> f64, goal| Row {
-            name: name.into(),
-            unit: "ms",
-            floor: None,
-            etcd: etcd.as_deref().map(value),
-            rkube: rkube.as_deref().map(value),
-            goal,
-            note: String::new(),
-        };
-        let longest = |gaps: &[f64]| gaps.iter().copied().fold(0.0, f64::max);
-        Ok(vec![
-            row(
-                "next write after kill -9 of the leader (p50)",
-                &|gaps| median(gaps.to_vec()),
-                Some(Target::Below(MAX_WRITE_GAP_MS)),
-            ),
-            row("  the longest of 5", &longest, None),
-        ])
-    });
-}
-
-/// The failover gaps in milliseconds; `None` for a single member.
-async fn gaps(kind: Kind) -> Result<Option<Vec<f64>>, BoxError> {
-    let mut cluster = Cluster::start(kind).await?;
-    if cluster.len() == 1 {
-        return Ok(None);
-    }
-    put(&cluster, 64, PutTarget::All, 0..WARMUP_PUTS).await?;
-    let mut gaps = Vec::new();
-    for round in 0..FAILOVERS {
-        let leader = cluster.leader().await;
-        let others: Vec<usize> = (0..cluster.len()).filter(|index| *index != leader).collect();
-        let mut clients = Vec::new();
-        for other in others {
-            clients.push(cluster.connect(other).await?);
-        }
-        let began = Instant::now();
-        cluster.kill(leader);
-        let write = |attempt: usize| {
-            let mut client = clients[attempt % clients.len()].clone();
-            let key = format!("/gap/{round}/{attempt}").into();
-            async move { client.put(key, value(attempt)).await.ok() }
-        };
-        first_success(write).await;
-        gaps.push(began.elapsed().as_secs_f64() * 1e3);
-        cluster.spawn(leader);
-        cluster.serves(leader, &key(WARMUP_PUTS - 1), true).await;
-    }
-    Ok(Some(gaps))
 }

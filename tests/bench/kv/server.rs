@@ -2,14 +2,13 @@
 
 use super::BoxError;
 use super::cluster::Spec;
-use bytes::Bytes;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use rkube_etcd_api::kv_server::{Kv, KvServer};
 use rkube_etcd_api::maintenance_server::{Maintenance, MaintenanceServer};
 use rkube_etcd_api::{
-    KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest,
     StatusResponse,
 };
 use rkube_peer::{PeerConfig, PeerTls, Peers, peer_name};
@@ -79,7 +78,7 @@ async fn open_member(spec: &Spec) -> Result<Store, BoxError> {
     store.connect(Box::new(peers.transport()));
     let listener = TcpListener::bind(("127.0.0.1", spec.addresses[spec.index].peer)).await?;
     tokio::spawn(async move { peers.serve(listener, CancellationToken::new()).await });
-    if spec.index == 0 && !file.exists() {
+    if spec.index == 0 {
         add_the_others(spec, &store, &file).await?;
     }
     Ok(store)
@@ -181,16 +180,6 @@ fn unavailable(error: StoreError) -> Status {
     Status::unavailable(error.to_string())
 }
 
-fn key_value(object: &Object) -> KeyValue {
-    let (_, value) = object.unspliced();
-    KeyValue {
-        key: Bytes::copy_from_slice(object.key.name.as_bytes()),
-        create_revision: object.created_revision as i64,
-        mod_revision: object.revision as i64,
-        value,
-    }
-}
-
 #[tonic::async_trait]
 impl Kv for Served {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -210,23 +199,16 @@ impl Kv for Served {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let RangeRequest { key, range_end, count_only } = request.into_inner();
+        let RangeRequest { key, range_end, .. } = request.into_inner();
         let revision = self.0.read_barrier().await.map_err(unavailable)?;
         let view = self.0.view();
-        let objects: Vec<Arc<Object>> = if range_end.is_empty() {
-            view.get(&store_key(&key)?).into_iter().collect()
-        } else {
-            let scope = Scope::all(RESOURCE);
-            let inside = |object: &Arc<Object>| {
-                let name = object.key.name.as_bytes();
-                *key <= *name && *name < *range_end
-            };
-            view.range(&scope, None).filter(inside).collect()
+        let scope = Scope::all(RESOURCE);
+        let inside = |object: &Arc<Object>| {
+            let name = object.key.name.as_bytes();
+            *key <= *name && *name < *range_end
         };
-        let count = objects.len() as i64;
-        let kvs =
-            if count_only { Vec::new() } else { objects.iter().map(|o| key_value(o)).collect() };
-        Ok(Response::new(RangeResponse { header: self.header(revision), kvs, count }))
+        let count = view.range(&scope, None).filter(inside).count() as i64;
+        Ok(Response::new(RangeResponse { header: self.header(revision), count }))
     }
 }
 

@@ -8,8 +8,8 @@ pub struct Row {
     pub unit: &'static str,
     /// The disk baseline, where it applies.
     pub floor: Option<f64>,
-    pub etcd: Option<f64>,
-    pub rkube: Option<f64>,
+    pub etcd: f64,
+    pub rkube: f64,
     /// The target for rkube.
     pub goal: Option<Target>,
     pub note: String,
@@ -25,18 +25,17 @@ pub fn heading() {
 
 impl Row {
     pub fn print(&self) {
-        let ratio = self.etcd.zip(self.rkube).map(|(etcd, rkube)| rkube / etcd);
-        let ratio = ratio.map_or("-".into(), |r| format!("{r:.2}"));
+        let ratio = self.rkube / self.etcd;
         let goal = match &self.goal {
-            Some(Target::Below(limit)) => format!("<= {}", number(Some(*limit))),
-            Some(Target::Above(limit)) => format!(">= {}", number(Some(*limit))),
+            Some(Target::Below(limit)) => format!("<= {}", number(*limit)),
+            Some(Target::Above(limit)) => format!(">= {}", number(*limit)),
             None => String::new(),
         };
         println!(
-            "{:<44} {:<5} {:>9} {:>9} {:>9} {ratio:>6}  {goal:<12} {:<7} {}",
+            "{:<44} {:<5} {:>9} {:>9} {:>9} {ratio:>6.2}  {goal:<12} {:<7} {}",
             self.name,
             self.unit,
-            number(self.floor),
+            self.floor.map_or_else(|| "-".into(), number),
             number(self.etcd),
             number(self.rkube),
             self.verdict(),
@@ -45,20 +44,19 @@ impl Row {
     }
 
     fn verdict(&self) -> &'static str {
-        match (self.rkube, &self.goal) {
-            (Some(value), Some(target)) if target.is_met_by(value) => "met",
-            (Some(_), Some(_)) => "MISSED",
-            _ => "",
+        match &self.goal {
+            Some(target) if target.is_met_by(self.rkube) => "met",
+            Some(_) => "MISSED",
+            None => "",
         }
     }
 }
 
 /// Formats a value, with fewer decimals for larger values.
-fn number(value: Option<f64>) -> String {
+fn number(value: f64) -> String {
     match value {
-        None => "-".into(),
-        Some(value) if value < 10.0 => format!("{value:.2}"),
-        Some(value) if value < 100.0 => format!("{value:.1}"),
-        Some(value) => format!("{value:.0}"),
+        _ if value < 10.0 => format!("{value:.2}"),
+        _ if value < 100.0 => format!("{value:.1}"),
+        _ => format!("{value:.0}"),
     }
 }
