@@ -103,13 +103,9 @@ async fn request_membership(
     let ca = token::fetch_ca(server, token).await?;
     let request = MemberRequest::of(config);
     token::post(server, token, ca, requests::PATH, &request).await.map_err(|error| {
-        let operation = format!("failed to join the control plane of {server} as {}", config.member_name);
-        match error.downcast_ref::<kube::Error>() {
-            Some(kube::Error::Api(status)) if status.code == 404 => {
-                anyhow::anyhow!("{operation}: that server's version does not support multiple members; upgrade it first")
-            }
-            _ => token::join_error(error, operation, "rkube token create --role any"),
-        }
+        let operation =
+            format!("failed to join the control plane of {server} as {}", config.member_name);
+        token::join_error(error, operation, "rkube token create --role any")
     })
 }
 

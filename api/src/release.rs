@@ -1,7 +1,8 @@
 //! The one check of rkube's versions.
 //!
 //! During a rolling upgrade, some nodes still run the previous release. A command that depends on what a later release
-//! added calls [`require`] before it changes anything. No feature has a probe or a fallback of its own.
+//! added calls [`require`] before it changes anything. Members and `rkubectl cluster` reject a program that is older than
+//! the previous release ([`require_previous`]). No feature has a probe, a fallback or a warning of its own.
 
 use crate::terminal;
 use k8s_openapi::api::core::v1::Node;
@@ -29,6 +30,11 @@ impl Release {
     /// The release in a kubelet's version such as `v1.37.0+rkube.0.3.0.85ef82b7c0de`.
     pub fn of_kubelet(version: &str) -> Option<Release> {
         Release::of_version(rkube_version_of_kubelet(version)?)
+    }
+
+    /// The oldest release that can run beside this one.
+    fn previous(self) -> Release {
+        Release { minor: self.minor.saturating_sub(1), ..self }
     }
 }
 
@@ -110,6 +116,29 @@ pub fn require(
     Err(Outdated { operation: operation.into(), required, machines: outdated })
 }
 
+/// A program is more than one release behind another.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "rkube {} is too old for {}, because a rolling upgrade works only from the previous release; stop all machines, \
+     upgrade them, and start them",
+    terminal::escape(peer),
+    terminal::escape(own)
+)]
+pub struct TooOld {
+    pub own: String,
+    pub peer: String,
+}
+
+/// Checks that the version `peer` is at most one release behind the version `own`. An unknown version fails the check. A
+/// later one passes, because that program knows which releases it supports.
+pub fn require_previous(own: &str, peer: &str) -> Result<(), TooOld> {
+    let oldest = Release::of_version(own).map(Release::previous);
+    if Release::of_version(peer) >= oldest {
+        return Ok(());
+    }
+    Err(TooOld { own: own.into(), peer: peer.into() })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,6 +173,18 @@ mod tests {
             "restoring a deleted volume needs rkube 0.4 or later; upgrade a (0.3), c (no version of rkube), \
              d (no version of rkube), for example with `rkubectl cluster upgrade`"
         );
+    }
+
+    /// A new major version must name its predecessor in [`Release::previous`].
+    #[test]
+    fn peer_may_be_one_release_behind() {
+        let own = env!("CARGO_PKG_VERSION");
+        for peer in [own, "0.3.0+4a4d09ce0000", "0.3.7", "0.10.0", "1.0.0"] {
+            assert_eq!(require_previous(own, peer), Ok(()), "{peer}");
+        }
+        for peer in ["0.2.9+4c84ab520000", "0.1.0", "", "unknown"] {
+            assert!(require_previous(own, peer).is_err(), "{peer}");
+        }
     }
 
     #[test]

@@ -82,7 +82,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["rkube-api", "rkube-net", "rkube-process", "rkube-wire", "rkube-transport"],
     ),
     ("rkube-store", &["rkube-api", "rkube-proto"]),
-    ("rkube-peer", &["rkube-store", "rkube-process", "rkube-proto", "rkube-transport"]),
+    (
+        "rkube-peer",
+        &["rkube-api", "rkube-store", "rkube-process", "rkube-proto", "rkube-transport"],
+    ),
     ("rkube-cri", &["rkube-proto"]),
     ("rkube-csi-driver", &["rkube-api", "rkube-proto"]),
     ("rkube-device-driver", &["rkube-proto"]),

@@ -56,16 +56,27 @@ pub fn inherited(
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
-    use crate::facts::legacy;
+
+    /// A part of the rules that `rkube machine-facts` reports.
+    pub fn rules() -> SettingRules {
+        let rules = serde_json::json!({
+            "sharedByAll": ["pod-mtu", "pod-network", "upstream-timings"],
+            "sharedByMembers": ["api-address", "audit-log-path", "audit-policy-file", "cluster-cidr", "disable-plans",
+                "service-cidr", "tls-san"],
+            "notRestored": {"api-address": "the address belongs to the former network",
+                "audit-log-path": "their files are in no backup", "audit-policy-file": "their files are in no backup"},
+            "assigned": ["backup-to", "node-ip", "node-name", "token"]});
+        serde_json::from_value(rules).unwrap()
+    }
 
     #[test]
     fn new_machine_inherits_shared_settings_but_not_those_of_one_machine() {
         let settings = serde_json::json!({"cluster-cidr": "10.1.0.0/16", "tls-san": ["x", "y"], "upstream-timings": true,
             "pod-mtu": 1300, "disable-plans": false, "node-ip": "10.0.0.1", "token": "t", "backup-to": "/b"});
         let flags = |role, typed: &str| {
-            let mut flags = inherited(&settings, &legacy::setting_rules(), role, &[typed.into()]);
+            let mut flags = inherited(&settings, &rules(), role, &[typed.into()]);
             flags.sort();
             flags.join(" ")
         };
@@ -79,7 +90,7 @@ mod tests {
     #[test]
     fn list_of_cidrs_is_inherited_as_one_flag() {
         let settings = serde_json::json!({"cluster-cidr": ["10.1.0.0/16", "fd00::/56"]});
-        let flags = inherited(&settings, &legacy::setting_rules(), Role::Server, &[]);
+        let flags = inherited(&settings, &rules(), Role::Server, &[]);
         assert_eq!(flags, ["--cluster-cidr=10.1.0.0/16,fd00::/56"]);
     }
 }

@@ -1,5 +1,6 @@
 //! `cluster upgrade`.
 
+use super::facts;
 use super::machine::{Machine, collect_results, unchanged};
 use super::objects::Member;
 use super::package::{self, Packages, Staged};
@@ -97,6 +98,7 @@ async fn check(site: &Site, machine: &Machine, packages: &Packages) -> Result<St
             rkube_process::manual::page("upgrade.md")
         )));
     }
+    facts::check_release(&machine.ssh, &staged.version, &running)?;
     let skip = if staged.has_dependencies() { "--skip-programs" } else { "" };
     let script = format!("{} install --dry-run {skip} {}", staged.unpacked(), role.name());
     machine.ssh.run(&script).await?;

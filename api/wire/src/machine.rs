@@ -31,6 +31,7 @@ pub struct Facts {
     pub restore: Option<RestoreRecord>,
     /// The content of the configuration file, which the service may reject. Null if there is none.
     pub settings: Value,
+    /// Empty if the machine has no rkube.
     pub setting_rules: SettingRules,
 }
 
@@ -60,7 +61,7 @@ impl Role {
 }
 
 /// Which settings a new machine takes from a member or from a backup. A setting that is not named belongs to one machine.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SettingRules {
     pub shared_by_all: BTreeSet<String>,

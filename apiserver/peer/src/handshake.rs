@@ -3,6 +3,7 @@
 
 use crate::inbox::Rejection;
 use crate::name::peer_name;
+use rkube_api::release;
 use rkube_proto::peer::Hello;
 use rkube_store::Identity;
 use std::fmt::Display;
@@ -68,6 +69,12 @@ pub(crate) fn same_cluster(local: Identity, caller: Identity) -> Result<(), Stat
     )))
 }
 
+/// Rejects a peer that is older than the previous release. Both ends of a link check, so that both log the cause.
+pub(crate) fn check_release(own: &str, peer: &str) -> Result<(), Status> {
+    release::require_previous(own, peer)
+        .map_err(|error| Status::failed_precondition(error.to_string()))
+}
+
 /// Checks a hello against the sender's certificate and the receiver's identity. Returns the newest frame version that
 /// both support.
 pub(crate) fn check_hello(
@@ -91,6 +98,7 @@ pub(crate) fn check_hello(
             own.member_id, caller.member_id, hello.receiver_id
         )));
     }
+    check_release(supported.program, &hello.version)?;
     let theirs = Versions {
         program: &hello.version,
         oldest: hello.oldest_frame_version,
@@ -146,6 +154,19 @@ mod tests {
             );
             assert_eq!(negotiated(oldest, newest, &hello()), Err(message));
         }
+    }
+
+    #[test]
+    fn peer_before_the_previous_release_is_rejected() {
+        let check = |program| {
+            check_hello(OWN, Versions { program, oldest: 3, newest: 4 }, CALLER, &hello())
+        };
+        assert_eq!(check("0.4.1").unwrap(), 4);
+        assert_eq!(
+            check("0.5.0").unwrap_err().message(),
+            "rkube 0.3.0 is too old for 0.5.0, because a rolling upgrade works only from the previous release; stop all \
+             machines, upgrade them, and start them"
+        );
     }
 
     #[test]

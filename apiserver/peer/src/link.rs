@@ -176,5 +176,6 @@ async fn dial<I: Inbox>(
     let accepted = replies.message().await?;
     let accepted = accepted
         .ok_or_else(|| Status::unavailable("the peer closed the link before accepting it"))?;
+    crate::handshake::check_release(&shared.version, &accepted.version)?;
     Ok(Link { replies, version: accepted.version, _connection: connection })
 }

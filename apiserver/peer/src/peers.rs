@@ -32,7 +32,7 @@ const MAX_CONNECTIONS: usize = 256;
 pub struct PeerConfig {
     /// This member's certificate and trusted CAs.
     pub tls: PeerTls,
-    /// The rkube version, for display.
+    /// The rkube version. A peer that is more than one release behind it is rejected.
     pub version: String,
     /// The host and port advertised to other members. If empty, they use only the member list.
     pub address: String,

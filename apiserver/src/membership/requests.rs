@@ -17,6 +17,7 @@ use crate::pki::member_file::ListedMember;
 use crate::pki::shared_keys::SharedKeys;
 use crate::storage::store_error;
 use http::{Method, Request, Response, StatusCode};
+use rkube_api::release;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{Identity, Member, MemberChange, MemberInfo, Role, StoreError};
 use serde::{Deserialize, Serialize};
@@ -84,9 +85,7 @@ pub struct MemberRequest {
     pub api_url: String,
     /// Its rkube version.
     pub version: String,
-    /// The newest log entry version that it reads. Earlier releases omit it, and writes have no stamps until such a
-    /// member has been upgraded.
-    #[serde(default)]
+    /// The newest log entry version that it reads.
     pub level: u8,
     /// Its cluster-wide settings.
     pub settings: ClusterSettings,
@@ -163,6 +162,8 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberResponse
     let joining: MemberRequest = serde_json::from_slice(&body).map_err(|e| {
         ApiError::bad_request(format!("failed to decode the member join request: {e}"))
     })?;
+    release::require_previous(&rkube_process::version::of_member(), &joining.version)
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
     check(&joining, &ClusterSettings::of(&api.config)).map_err(ApiError::bad_request)?;
     if joining.lacks_audit && api.config.audit.is_some() {
         return Err(ApiError::bad_request(

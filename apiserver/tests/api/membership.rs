@@ -17,7 +17,7 @@ fn request(h: &Harness) -> MemberRequest {
         name: "m2".into(),
         peer_address: "192.0.2.2:2380".into(),
         api_url: "https://192.0.2.2:6443".into(),
-        version: "0.1.0".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         level: 0,
         settings: ClusterSettings::of(h.server.config()),
     }

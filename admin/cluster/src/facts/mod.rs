@@ -1,12 +1,13 @@
 //! Obtains the facts of a machine from its rkube.
 //!
-//! The frozen [`legacy`] module substitutes only for a program that does not exist, or that rejects the subcommand as unknown.
-//! Any other failure is an error, because the frozen rules would silently omit the settings of later versions.
+//! The module [`bare`] substitutes only for a program that does not exist. Any other failure is an error.
 
-pub(super) mod legacy;
+mod bare;
 
 use super::ssh::Ssh;
+use rkube_api::release;
 use rkube_cli::error::Result;
+use rkube_process::{manual, version};
 use rkube_why::remedy::quote;
 use rkube_wire::machine::{FACTS_COMMAND, Facts, SettingRules};
 
@@ -14,6 +15,8 @@ use rkube_wire::machine::{FACTS_COMMAND, Facts, SettingRules};
 pub const PACKAGE_DIR: &str = "/usr/bin";
 /// Where `rkube install` copies programs that are not from a package.
 const LOCAL_DIR: &str = "/usr/local/bin";
+/// What [`version_script`] prints for a missing program.
+const ABSENT: &str = "absent";
 
 /// If the machine has a service, the facts come from the program of that service, whose version defines the settings.
 pub async fn read(ssh: &Ssh) -> Result<Facts> {
@@ -26,40 +29,47 @@ pub async fn read(ssh: &Ssh) -> Result<Facts> {
         }
     }
     // A unit that was written by hand may name a current rkube in any directory.
-    let service = legacy::service(ssh).await?;
+    let service = bare::service(ssh).await?;
     if let Some(service) = &service
         && let Some(facts) = reported_by(ssh, &service.directory).await?
     {
         return Ok(facts);
     }
-    legacy::facts(ssh, service).await
+    bare::facts(ssh, service).await
 }
 
 /// The rules of the rkube in a directory, which need not be installed.
 pub async fn setting_rules(ssh: &Ssh, directory: &str) -> Result<SettingRules> {
-    match reported_by(ssh, directory).await? {
-        Some(facts) => Ok(facts.setting_rules),
-        None => Ok(legacy::setting_rules()),
-    }
+    let facts = reported_by(ssh, directory).await?;
+    let facts = facts.ok_or_else(|| ssh.error(&format!("{directory} has no rkube")))?;
+    Ok(facts.setting_rules)
 }
 
-/// `None` if the directory has no rkube, or one that lacks the subcommand.
+/// Fails if the version that a machine runs is more than one release behind the version `own`.
+pub fn check_release(ssh: &Ssh, own: &str, running: &str) -> Result<()> {
+    release::require_previous(own, running).map_err(|error| {
+        ssh.error(&format!("{error}, as {} describes", manual::page("upgrade.md")))
+    })
+}
+
+/// `None` if the directory has no rkube.
 async fn reported_by(ssh: &Ssh, directory: &str) -> Result<Option<Facts>> {
-    let output = ssh.run(&script(directory)).await?;
-    serde_json::from_str(&output).map_err(|error| {
+    let program = quote(&format!("{directory}/rkube"));
+    let output = ssh.run(&version_script(&program)).await?;
+    if output.trim() == ABSENT {
+        return Ok(None);
+    }
+    // The output is like `rkube 0.3.0 (85ef82b7c0de)`.
+    check_release(ssh, version::RELEASE, output.split_whitespace().nth(1).unwrap_or_default())?;
+    let output = ssh.run(&format!("{program} {FACTS_COMMAND}")).await?;
+    serde_json::from_str(&output).map(Some).map_err(|error| {
         ssh.error(&format!("unexpected output of `rkube {FACTS_COMMAND}`: {error}"))
     })
 }
 
-/// Prints the facts, or `null` for a definite absence. The message and the exit code 2 are those of clap.
-fn script(directory: &str) -> String {
-    let program = quote(&format!("{directory}/rkube"));
-    format!(
-        "if [ ! -e {program} ]; then echo null; exit; fi; code=0; \
-         {{ errors=$(NO_COLOR=1 {program} {FACTS_COMMAND} 2>&1 >&3) || code=$?; }} 3>&1; \
-         case $code:$errors in 0:*) ;; 2:*\"unrecognized subcommand '{FACTS_COMMAND}'\"*) echo null ;; \
-         *) printf '%s\\n' \"$errors\" >&2; exit $code ;; esac"
-    )
+/// Prints the version of a program, whose path is quoted, or [`ABSENT`].
+fn version_script(program: &str) -> String {
+    format!("if [ -e {program} ]; then {program} --version; else echo {ABSENT}; fi")
 }
 
 #[cfg(all(test, unix))]
@@ -67,12 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_missing_program_or_subcommand_is_an_absence() {
+    fn only_a_missing_program_is_an_absence() {
         let dir = tempfile::tempdir().unwrap();
-        let directory = dir.path().to_str().unwrap();
         let output_after = |setup: &str| {
             let mut shell = std::process::Command::new("sh");
-            shell.current_dir(directory).args(["-ec", &format!("{setup}; {}", script(directory))]);
+            shell
+                .current_dir(&dir)
+                .args(["-ec", &format!("{setup}; {}", version_script("./rkube"))]);
             let output = shell.output().unwrap();
             output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
         };
@@ -83,11 +94,9 @@ mod tests {
                 quote(body)
             ))
         };
-        assert_eq!(output_after("true").unwrap(), "null\n");
-        let unknown = "echo \"error: unrecognized subcommand 'machine-facts'\" >&2; exit 2";
-        assert_eq!(output_of(unknown).unwrap(), "null\n");
-        assert_eq!(output_of("echo warning >&2; echo {}").unwrap(), "{}\n");
-        for failure in ["exit 1", "echo 'error: invalid value' >&2; exit 2", "kill -KILL $$"] {
+        assert_eq!(output_after("true").unwrap(), "absent\n");
+        assert_eq!(output_of("echo warning >&2; echo rkube 0.3.0").unwrap(), "rkube 0.3.0\n");
+        for failure in ["exit 1", "kill -KILL $$"] {
             assert_eq!(output_of(failure), None, "{failure}");
         }
         assert_eq!(output_after("chmod -x rkube"), None);

@@ -42,14 +42,14 @@ pub fn omissions(settings: &Value, rules: &SettingRules, typed: &[String]) -> Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::legacy;
+    use crate::flags::tests::rules;
     use serde_json::json;
 
     #[test]
     fn each_setting_is_restored_replaced_or_reported() {
         let settings = json!({"pod-network": "wireguard", "service-cidr": "10.9.0.0/16", "pod-mtu": 1300, "node-name": "a",
             "api-address": "10.0.0.9", "audit-log-path": "/log", "audit-policy-file": "/p", "max-pods": 50, "no-agent": false});
-        let rules = legacy::setting_rules();
+        let rules = rules();
         let typed = ["--pod-mtu=1400".to_owned()];
         let mut of_member = flags(&settings, &rules, Role::Server, &typed);
         of_member.sort();
