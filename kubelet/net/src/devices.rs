@@ -8,8 +8,6 @@ use std::net::IpAddr;
 
 /// The name prefix of the host side of the pods' veth pairs.
 pub const POD_VETH_PREFIX: &str = "veth";
-/// The bridge that earlier rkube versions attached pods to.
-pub const BRIDGE: &str = "cni0";
 /// The VXLAN interface.
 pub const VXLAN: &str = "rkube.vxlan";
 /// The WireGuard interface.
@@ -21,7 +19,7 @@ const DEFAULT_MTU: u32 = 1500;
 
 /// Whether an interface leads to the machine itself or to pods.
 pub fn is_inner(name: &str) -> bool {
-    ["lo", BRIDGE, VXLAN, WIREGUARD, CLIENTS].contains(&name) || name.starts_with(POD_VETH_PREFIX)
+    ["lo", VXLAN, WIREGUARD, CLIENTS].contains(&name) || name.starts_with(POD_VETH_PREFIX)
 }
 
 /// The networks that a machine is directly attached to, without loopback and rkube's interfaces.
@@ -41,7 +39,7 @@ impl Links {
     fn of(all: &Value, node_ip: IpAddr) -> Self {
         // Pod interfaces are not filtered by name, which a host interface may share. Their single-address prefixes
         // exclude them.
-        let is_outer = |device: &&Value| device["ifname"] != "lo" && device["ifname"] != BRIDGE;
+        let is_outer = |device: &&Value| device["ifname"] != "lo";
         let nets = entries(all).filter(is_outer).flat_map(addresses);
         let is_link_local =
             |net: &IpNet| matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local());

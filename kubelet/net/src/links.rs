@@ -1,10 +1,7 @@
 //! Pod interfaces: each pod has a separate veth pair, with a host route to its IP.
-//!
-//! Agents of earlier versions attached all pods of a node to one bridge. Those pods stay on it until they terminate,
-//! and both kinds can reach each other meanwhile.
 
 use crate::command::{NetError, add_address, ip_batch, ip_json, ip_routes, run, sysctl};
-use crate::devices::{BRIDGE, POD_VETH_PREFIX, addresses, entries};
+use crate::devices::{POD_VETH_PREFIX, addresses, entries};
 use crate::route_notices::PROTO;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family, nth};
@@ -51,17 +48,7 @@ pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
         // Duplicate address detection would make a new pod's gateway unreachable for two seconds.
         sysctl("net/ipv6/conf/default/accept_dad", "0")?;
     }
-    let links = ip_json(&["link", "show"]).await?;
-    if !has_bridge(&links, pod_cidrs).await? {
-        return Ok(());
-    }
-    if is_unplugged(&links, BRIDGE) {
-        return run("ip", &["link", "delete", BRIDGE], "").await.map(drop);
-    }
-    // Pods on the bridge send ARP requests for all other pods of the node. Proxy ARP replies for the pods with veth
-    // pairs, without delay.
-    sysctl(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
-    sysctl(&format!("net/ipv4/neigh/{BRIDGE}/proxy_delay"), "0")
+    Ok(())
 }
 
 /// Removes the interfaces of terminated pods, which the kernel would do a moment later, and the route for unassigned
@@ -99,7 +86,7 @@ pub async fn ranges() -> Result<Vec<IpNet>, NetError> {
 
 async fn remove_range(range: IpNet) -> Result<(), NetError> {
     for address in [own_address(range), gateway(range)] {
-        // Ignore errors: earlier versions did not add these addresses.
+        // Ignore errors: another program may have removed these addresses.
         let _ = run("ip", &["addr", "delete", &IpNet::from(address).to_string(), "dev", "lo"], "")
             .await;
     }
@@ -115,38 +102,15 @@ fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
     names.filter(|name| name.starts_with(POD_VETH_PREFIX)).collect()
 }
 
-/// Whether the output of `ip link` has the bridge of earlier versions. Other network plugins use the name `cni0` too.
-pub(crate) async fn has_bridge(links: &Value, pod_cidrs: Dual<IpNet>) -> Result<bool, NetError> {
-    if !has(links, BRIDGE) {
-        return Ok(false);
-    }
-    let output = ip_json(&["-4", "addr", "show", "dev", BRIDGE]).await?;
-    Ok(addresses(&output[0]).any(|address| pod_cidrs.primary().contains(&address.addr())))
-}
-
 /// Whether the output of `ip link` has this interface.
 pub fn has(links: &Value, name: &str) -> bool {
     links.as_array().into_iter().flatten().any(|link| link["ifname"] == name)
-}
-
-/// Whether a bridge exists and has no attached interface.
-pub fn is_unplugged(links: &Value, bridge: &str) -> bool {
-    let mut all = links.as_array().into_iter().flatten();
-    has(links, bridge) && !all.any(|link| link["master"] == bridge)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn bridge_is_unplugged_once_no_pod_is_attached() {
-        let plugged = json!([{"ifname": "cni0"}, {"ifname": "veth1", "master": "cni0"}]);
-        assert!(!is_unplugged(&plugged, "cni0"));
-        assert!(is_unplugged(&json!([{"ifname": "cni0"}, {"ifname": "veth1"}]), "cni0"));
-        assert!(!is_unplugged(&json!([{"ifname": "lo"}]), "cni0"));
-    }
 
     #[test]
     fn pod_links_have_an_address_in_the_pod_cidr() {

@@ -55,9 +55,7 @@ pub async fn disconnected(ranges: &[IpNet]) -> Result<Vec<PodLink>, NetError> {
         routes.iter().filter_map(|route| route["dst"].as_str()?.parse::<IpAddr>().ok()),
     );
     let links = ip_json(&["link", "show"]).await?;
-    // A bridge of an earlier version needs no route for each pod.
-    let unbridged = entries(&links).filter(|link| link["master"].is_null());
-    let is_up_by_name = BTreeMap::from_iter(unbridged.filter_map(|link| {
+    let is_up_by_name = BTreeMap::from_iter(entries(&links).filter_map(|link| {
         Some((link["ifname"].as_str()?, entries(&link["flags"]).any(|flag| flag == "UP")))
     }));
     // A route with the scope `host` stays in the table while its interface is down.

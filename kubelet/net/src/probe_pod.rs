@@ -1,8 +1,8 @@
 //! A network namespace that is connected like a pod, but has no process and needs no image. The node forwards its packets
 //! like those of any pod, and the kernel responds to probes of its address. It ends with the agent.
 
-use crate::command::{NetError, add_address, ip_batch, ip_json, run};
-use crate::links::{gateway, has_bridge, probe_address};
+use crate::command::{NetError, add_address, ip_batch, run};
+use crate::links::{gateway, probe_address};
 use crate::netns;
 use ipnet::IpNet;
 use nix::sched::{CloneFlags, unshare};
@@ -22,12 +22,8 @@ pub struct ProbePod {
 }
 
 impl ProbePod {
-    /// Replaces any earlier one. `None` while pods of an earlier version are on a bridge, for which the probe pod's
-    /// address is the broadcast address.
-    pub async fn create(pod_cidrs: Dual<IpNet>, mtu: u32) -> Result<Option<Self>, NetError> {
-        if has_bridge(&ip_json(&["link", "show"]).await?, pod_cidrs).await? {
-            return Ok(None);
-        }
+    /// Replaces any earlier one.
+    pub async fn create(pod_cidrs: Dual<IpNet>, mtu: u32) -> Result<Self, NetError> {
         // The interface usually does not exist.
         let _ = run("ip", &["link", "delete", INTERFACE], "").await;
         let failed =
@@ -38,7 +34,7 @@ impl ProbePod {
         ip_batch(&outer_script(pod_cidrs, mtu, &path)).await?;
         let script = inner_script(pod_cidrs);
         netns::open_in(Some(&path), move || run_ip(&script)).await.map_err(failed)?;
-        Ok(Some(ProbePod { _namespace: namespace, path }))
+        Ok(ProbePod { _namespace: namespace, path })
     }
 
     /// The path of its network namespace.

@@ -1,28 +1,19 @@
 //! Removes the pod network of a deleted node from the machine.
 
 use crate::command::{NetError, ip_json, nft, run, tables};
-use crate::devices::{BRIDGE, CLIENTS, VXLAN, WIREGUARD};
+use crate::devices::{CLIENTS, VXLAN, WIREGUARD};
 use crate::family::FamilyKeywords;
 use crate::firewall::Allow;
-use crate::links::{self, has, is_unplugged};
+use crate::links::{self, has};
 use crate::{
     addresses, client_tunnel, firewall, loopback, nft as node_rules, policy, routes, services,
 };
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
-use serde_json::Value;
 use std::net::IpAddr;
-use std::time::Duration;
-
-/// How many times, and at what interval, the bridge is checked before it is assumed to belong to other software.
-const MAX_POLLS: u32 = 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Removes rules, interfaces, routes and the cluster DNS address, and returns a description of each. `pods` is the
 /// cluster's pod CIDR.
-///
-/// Other software uses the same bridge name as earlier versions of rkube. The bridge counts as ours if our rules exist,
-/// and is removed once no pod is attached.
 pub async fn remove(
     cluster_dns: IpAddr,
     pods: Option<Dual<IpNet>>,
@@ -34,11 +25,7 @@ pub async fn remove(
     let mut ours = Family::ALL.map(of_family).concat();
     ours.extend([loopback::TABLE, policy::kernel::TABLE].map(String::from));
     ours.retain(|table| tables.contains(table));
-    let links = links_when_pods_are_gone().await?;
-    if !ours.is_empty() && is_unplugged(&links, BRIDGE) {
-        run("ip", &["link", "delete", BRIDGE], "").await?;
-        done.push(format!("device {}", BRIDGE));
-    }
+    let links = ip_json(&["link", "show"]).await?;
     for tunnel in [VXLAN, WIREGUARD].into_iter().filter(|tunnel| has(&links, tunnel)) {
         run("ip", &["link", "delete", tunnel], "").await?;
         done.push(format!("device {tunnel}"));
@@ -67,18 +54,4 @@ pub async fn remove(
         done.push(format!("cluster DNS address {cluster_dns}"));
     }
     Ok(done)
-}
-
-/// Lists the machine's interfaces, after waiting for the pods' to disappear. The kernel removes them a moment after a
-/// pod's last process exits.
-async fn links_when_pods_are_gone() -> Result<Value, NetError> {
-    let mut links = ip_json(&["link", "show"]).await?;
-    for _ in 0..MAX_POLLS {
-        if !has(&links, BRIDGE) || is_unplugged(&links, BRIDGE) {
-            break;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        links = ip_json(&["link", "show"]).await?;
-    }
-    Ok(links)
 }

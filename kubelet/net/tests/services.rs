@@ -175,32 +175,6 @@ async fn contested_address_goes_to_its_owner_and_then_to_the_first_service() {
 }
 
 #[tokio::test]
-async fn table_with_a_chain_per_service_is_replaced_without_breaking_connections() {
-    let mut node = Node::new(Family::V4).await;
-    let pods = listen();
-    let earlier = "table ip rkube-services {
-        chain service/shop/s1/tcp/80 { meta l4proto tcp dnat to 10.42.0.1:8080; }
-        map addresses {
-            type ipv4_addr . inet_proto . inet_service : verdict
-            elements = { 10.43.0.1 . tcp . 80 : goto service/shop/s1/tcp/80 }
-        }
-        chain services { ip daddr . meta l4proto . th dport vmap @addresses; }
-        chain output { type nat hook output priority -100; jump services; }
-    }\n";
-    nft(earlier).await.unwrap();
-    let to = SocketAddr::new(node.cluster_ip(1), 80);
-    let mut client = TcpStream::connect_timeout(&to, TIMEOUT).unwrap();
-    let (mut server, _) = pods.accept().unwrap();
-    node.set(1, json!({}), [2]);
-    node.sync().await.unwrap();
-    client.write_all(b"x").unwrap();
-    server.set_read_timeout(Some(TIMEOUT)).unwrap();
-    server.read_exact(&mut [0]).unwrap();
-    assert_eq!(connect(&pods, to).unwrap(), nth(node.ranges.pods, 2));
-    node.assert_equals_rebuild("upgrade").await;
-}
-
-#[tokio::test]
 async fn rejected_change_has_no_effect_and_the_next_sync_rewrites_the_table() {
     let mut node = Node::new(Family::V4).await;
     node.set(1, json!({}), [1, 2]);

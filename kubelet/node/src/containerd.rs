@@ -117,12 +117,9 @@ impl Containerd {
             return false;
         }
         let Ok(processes) = self.processes() else { return false };
-        let is_outdated =
-            processes.iter().any(|process| match process.variable(PROGRAM_VARIABLE) {
-                Some(started) => started != installed,
-                // An earlier version of rkube has started it.
-                None => process.runs_deleted_file(),
-            });
+        let is_outdated = processes.iter().any(|process| {
+            process.variable(PROGRAM_VARIABLE).is_some_and(|started| started != installed)
+        });
         *verified = (!is_outdated).then_some(installed);
         is_outdated
     }

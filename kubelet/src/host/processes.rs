@@ -44,12 +44,6 @@ impl Process {
         value.map(Into::into)
     }
 
-    /// Whether its executable has been deleted or replaced.
-    pub fn runs_deleted_file(&self) -> bool {
-        let executable = fs::read_link(format!("/proc/{}/exe", self.pid)).unwrap_or_default();
-        executable.to_string_lossy().ends_with(DELETED_SUFFIX)
-    }
-
     /// The argument that follows `flag`.
     pub fn value_of(&self, flag: &str) -> Option<&str> {
         let at = self.arguments.iter().position(|argument| argument == flag)?;

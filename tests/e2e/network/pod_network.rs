@@ -4,10 +4,8 @@ use crate::Test;
 use crate::cluster::Cluster;
 use crate::run::{eventually, run};
 
-pub const TESTS: &[Test] = &[
-    ("source_addresses_are_preserved_and_cannot_be_spoofed", own_addresses),
-    ("pods_on_the_bridge_of_earlier_versions_reach_new_pods", earlier_bridge),
-];
+pub const TESTS: &[Test] =
+    &[("source_addresses_are_preserved_and_cannot_be_spoofed", own_addresses)];
 
 /// Creates a pod of the demo web server on the given node.
 pub fn pod(cluster: &Cluster, ns: &str, name: &str, node: &str, container: &str) {
@@ -86,20 +84,6 @@ fn echoes(cluster: &Cluster, ns: &str, name: &str) -> u32 {
     fields.find(|(name, _)| *name == "InEchos").unwrap().1.trim().parse().unwrap()
 }
 
-/// The CNI conflist that earlier releases wrote for containerd.
-fn earlier_conflist(now: &str) -> String {
-    let mut list: serde_json::Value = serde_json::from_str(now).unwrap();
-    let plugin = list["plugins"][0].as_object_mut().unwrap();
-    plugin.extend([
-        ("type".into(), "bridge".into()),
-        ("bridge".into(), "cni0".into()),
-        ("isDefaultGateway".into(), true.into()),
-        ("hairpinMode".into(), true.into()),
-    ]);
-    plugin["ipam"].as_object_mut().unwrap().remove("routes");
-    list.to_string()
-}
-
 /// Kills a node's agent and starts it again.
 pub fn restart_agent(cluster: &Cluster, node: &str) {
     let ends = || cluster.up_log().matches(&format!("the agent of {node} exited")).count();
@@ -108,35 +92,4 @@ pub fn restart_agent(cluster: &Cluster, node: &str) {
     run("kill", &[&["-KILL"], &agent.lines().collect::<Vec<_>>()[..]].concat());
     eventually("its end is noticed", 20, || (ends() > before).then_some(()));
     cluster.node("start", node);
-}
-
-fn earlier_bridge(cluster: &Cluster) {
-    let namespace = cluster.namespace("earlier-bridge");
-    let ns = namespace.name.as_str();
-    let conf = cluster.data_dir().join("nodes/node-2/agent/containerd/cni/10-rkube.conflist");
-    let now = std::fs::read_to_string(&conf).unwrap();
-    let earlier = conf.with_extension("tmp");
-    std::fs::write(&earlier, earlier_conflist(&now)).unwrap();
-    std::fs::rename(&earlier, &conf).unwrap();
-    // containerd reloads the configuration automatically, after a short delay.
-    let old = (0..20).find_map(|i| {
-        let name = format!("old{i}");
-        pod(cluster, ns, &name, "node-2", "");
-        let address = ready(cluster, ns, &name);
-        let is_linked = exec(cluster, ns, &name, "ip route").contains("/24 via");
-        (!is_linked).then_some((name, address))
-    });
-    let (old, old_address) = old.expect("a pod on the bridge");
-
-    restart_agent(cluster, "node-2");
-    eventually("the agent writes its own configuration", 30, || {
-        (std::fs::read_to_string(&conf).unwrap() == now).then_some(())
-    });
-    pod(cluster, ns, "new", "node-2", "");
-    let new_address = ready(cluster, ns, "new");
-    let fetch = |from: &str, to: &str| {
-        exec(cluster, ns, from, &format!("timeout 3 wget -qO- http://{to}:8080/"))
-    };
-    assert!(fetch(&old, &new_address).contains("Hello from new"));
-    assert!(fetch("new", &old_address).contains("Hello from old"));
 }

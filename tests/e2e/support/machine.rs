@@ -144,7 +144,7 @@ impl Machine {
         );
         assert_eq!(self.rules_now(), self.rules, "the firewall rules changed");
         let links = self.run(&["ip", "-brief", "link"]).ok();
-        let of_pods = |link: &&str| ["cni0", "veth", "rkube"].iter().any(|n| link.starts_with(n));
+        let of_pods = |link: &&str| ["veth", "rkube"].iter().any(|n| link.starts_with(n));
         assert_none("devices", links.lines().filter(of_pods).collect());
         assert_none(
             "routes",

@@ -382,7 +382,7 @@ impl NodeNetwork {
         let created = ProbePod::create(pod_cidrs, mtu).await.inspect_err(|error| {
             tracing::warn!(%error, "failed to create the probe pod, so this node does not test its forwarding");
         });
-        self.probe_pod.send_replace(created.ok().flatten().map(Arc::new));
+        self.probe_pod.send_replace(created.ok().map(Arc::new));
     }
 
     async fn set_up(
