@@ -24,8 +24,6 @@ pub const ENTRY_VERSION: u8 = 3;
 const STAMP_VERSION: u8 = 3;
 /// The version assumed of members that have not published theirs.
 pub(crate) const OLDEST_ENTRY_VERSION: u8 = 2;
-/// Version 1 entries contain only commands, without kinds and lengths.
-const FIRST_VERSION: u8 = 1;
 
 const ITEM_COMMAND: u8 = 1;
 const ITEM_CHANGE: u8 = 2;
@@ -534,12 +532,6 @@ pub(crate) fn read_entry(data: &[u8], names: &mut Interner, newest: u8) -> Read<
     let version = reader.u8()?;
     while !reader.is_empty() {
         items.push(match version {
-            // Version 1 entries were written by a single member, which had applied all earlier entries.
-            FIRST_VERSION => {
-                let request_id = reader.u128()?;
-                let command = reader.command(request_id, names)?;
-                Item::Command { since: u64::MAX, command }
-            }
             OLDEST_ENTRY_VERSION.. if version <= newest => match reader.bytes()? {
                 [ITEM_STAMPED_COMMAND, ..] if version < STAMP_VERSION => {
                     return Err(CodecError::Tag(ITEM_STAMPED_COMMAND));
@@ -655,7 +647,7 @@ pub(crate) mod tests {
 
         #[test]
         fn decoding_arbitrary_bytes_does_not_panic(mut data in prop::collection::vec(any::<u8>(), 0..200)) {
-            for first in [None, Some(FIRST_VERSION), Some(ENTRY_VERSION)] {
+            for first in [None, Some(OLDEST_ENTRY_VERSION), Some(ENTRY_VERSION)] {
                 if let (Some(version), Some(first)) = (data.first_mut(), first) {
                     *version = first;
                 }

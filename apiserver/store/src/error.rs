@@ -23,13 +23,13 @@ pub enum StoreError {
         offset: u64,
         reason: String,
     },
-    /// The files were written by a newer release.
-    #[error("{file} has format version {found}; this binary supports versions up to {known}")]
-    NewerFormat {
+    /// The files have another format, such as that of a newer release.
+    #[error("{file} has format version {found}; this binary supports version {known}")]
+    UnknownFormat {
         file: PathBuf,
         /// The file's format version.
         found: u8,
-        /// The newest version that this release supports.
+        /// The version that this release supports.
         known: u8,
     },
     /// The directory belongs to another member, or its files belong to different members. Nothing was changed.

@@ -72,8 +72,7 @@ pub(crate) struct OpenConfig<'a> {
     pub(crate) key: KeySource,
 }
 
-/// Returns the identity of the member that owns the directory, if any, without modifying the directory. A member of
-/// format version 1 has the cluster id 0 until it is opened.
+/// Returns the identity of the member that owns the directory, if any, without modifying the directory.
 pub(crate) fn existing(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, StoreError> {
     let dirs = Dirs::of(dir);
     let log = none_if_missing(wal::identity(disk, &dirs.wal))?;
@@ -161,16 +160,11 @@ fn check(
     let Some(found) = log.identity else { return Ok((start, first_identity(config)?)) };
     let other =
         |found, expected| StoreError::OtherMember { dir: config.dir.to_owned(), found, expected };
-    if let Some(snapshot) =
-        snapshot.filter(|snapshot| !wal::is_same_member(snapshot.identity, found))
-    {
+    if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.identity != found) {
         return Err(other(snapshot.identity, found));
     }
     match config.bootstrap {
         Bootstrap::Join(expected) if expected != found => Err(other(found, expected)),
-        _ if found.cluster_id == 0 => {
-            Ok((start, Identity { cluster_id: splitmix::derive_id(config.nonce, 1), ..found }))
-        }
         _ => Ok((start, found)),
     }
 }

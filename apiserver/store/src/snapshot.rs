@@ -302,14 +302,13 @@ impl Decoder {
         payload: &[u8],
         names: &mut Interner,
     ) -> Result<(), String> {
-        let number = if record.version == 1 { 0 } else { self.number };
-        if record.durable != number {
+        if record.durable != self.number {
             return Err("the record is out of sequence".into());
         }
         self.number += 1;
         match (&mut self.snapshot, record.kind) {
             (None, KIND_HEAD) => {
-                let snapshot = decode_head(record.version, payload).ok_or("invalid header")?;
+                let snapshot = decode_head(payload).ok_or("invalid header")?;
                 self.index = snapshot.state.applied_index;
                 self.snapshot = Some(snapshot);
             }
@@ -346,22 +345,15 @@ impl Decoder {
     }
 }
 
-fn decode_head(version: u8, payload: &[u8]) -> Option<Snapshot> {
+fn decode_head(payload: &[u8]) -> Option<Snapshot> {
     let mut reader = Reader::new(payload);
     let member_id = reader.u64().ok()?;
-    let cluster_id = if version == 1 { 0 } else { reader.u64().ok()? };
+    let cluster_id = reader.u64().ok()?;
     let mut state = State { applied_index: reader.u64().ok()?, ..State::default() };
     state.applied_term = reader.u64().ok()?;
     state.root.revision = reader.u64().ok()?;
     state.hash = reader.u64().ok()?;
-    if version == 1 {
-        for _ in 0..reader.count().ok()? {
-            let (index, id, outcome) = reader.remembered().ok()?;
-            state.remembered.add(id, index, outcome);
-        }
-    } else {
-        state.decode_system(reader.bytes().ok()?)?;
-    }
+    state.decode_system(reader.bytes().ok()?)?;
     let conf_state = ConfState::parse_from_bytes(reader.rest()).ok()?;
     Some(Snapshot { state, conf_state, identity: Identity { cluster_id, member_id } })
 }

@@ -139,7 +139,7 @@ impl Receiver {
         let Ok(payload) = record.open(None) else {
             return Err(self.damaged("a record is encrypted"));
         };
-        if record.version == 1 || self.decoder.ended.is_some() {
+        if self.decoder.ended.is_some() {
             return Err(self.damaged("unexpected record"));
         }
         let mut payload = payload.into_owned();
@@ -209,8 +209,8 @@ impl Receiver {
     fn record_error(&self, error: RecordError) -> StoreError {
         match error {
             RecordError::Invalid(reason) => self.damaged(reason),
-            RecordError::Newer(found) => {
-                StoreError::NewerFormat { file: self.path(), found, known: VERSION }
+            RecordError::Unknown(found) => {
+                StoreError::UnknownFormat { file: self.path(), found, known: VERSION }
             }
         }
     }

@@ -102,7 +102,7 @@ fn every_flipped_byte_is_rejected_or_harmless() {
                 }
                 Err(
                     StoreError::Corrupt { .. }
-                    | StoreError::NewerFormat { .. }
+                    | StoreError::UnknownFormat { .. }
                     | StoreError::Key { .. },
                 ) => rejected += 1,
                 Err(other) => panic!("{path:?} byte {byte}: {other}"),

@@ -1,4 +1,4 @@
-//! The on-disk format: opening version 1, member identity, encryption, and how the log combines with snapshots from
+//! The on-disk format: member identity, encryption, and how the log combines with snapshots from
 //! other members.
 
 use crate::codec::tests::entry_data;
@@ -97,44 +97,6 @@ fn indices(opened: &Opened) -> Vec<u64> {
 
 fn applied(opened: &Opened) -> (u64, u64) {
     (opened.core.state.applied_index, opened.core.state.applied_term)
-}
-
-fn copy_of_version_1(to: &Path) {
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/v1");
-    for dir in ["wal", "snap"] {
-        std::fs::create_dir_all(to.join(dir)).unwrap();
-        for file in std::fs::read_dir(from.join(dir)).unwrap() {
-            let file = file.unwrap();
-            std::fs::copy(file.path(), to.join(dir).join(file.file_name())).unwrap();
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_directory_of_version_1_opens_and_gets_a_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    copy_of_version_1(dir.path());
-    let known = files::existing(&RealDisk, dir.path()).unwrap();
-    assert_eq!(known, Some(Identity { cluster_id: 0, member_id: 1 }));
-    let mut identity = None;
-    for _ in 0..3 {
-        let store = Store::open(StoreConfig::new(dir.path())).unwrap();
-        let view = store.view();
-        assert_eq!(view.count(&Scope::all("secrets")), 8);
-        for n in 0..40 {
-            let resource = if n % 5 == 0 { "secrets" } else { "pods" };
-            let object = view.get(&Key::new(resource, "default", &format!("p{n}")));
-            // p(n-1) of the pods was deleted after n%7==3.
-            let deleted = resource == "pods" && (n + 1) % 7 == 3;
-            assert_eq!(object.is_none(), deleted, "{resource} p{n}");
-        }
-        let found = store.identity();
-        assert!(found.cluster_id != 0 && found.member_id == 1, "{found}");
-        assert_eq!(*identity.get_or_insert(found), found, "the id is generated once");
-        assert_eq!(files::existing(&RealDisk, dir.path()).unwrap(), Some(found));
-        store.propose(put(900)).await.unwrap();
-        store.shutdown().await.unwrap();
-    }
 }
 
 #[test]
@@ -289,7 +251,10 @@ fn corrupt_snapshot_stream_leaves_no_file() {
         for damaged in [&flipped[..], &stream[..place]] {
             let error = write(damaged, 100_000).err();
             assert!(
-                matches!(error, Some(StoreError::Corrupt { .. } | StoreError::NewerFormat { .. })),
+                matches!(
+                    error,
+                    Some(StoreError::Corrupt { .. } | StoreError::UnknownFormat { .. })
+                ),
                 "{place}: {error:?}"
             );
             assert!(disk.list(&snap_dir()).unwrap().is_empty(), "{place}");

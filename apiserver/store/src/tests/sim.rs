@@ -427,7 +427,7 @@ fn a_flipped_bit_is_rejected_or_harmless() {
                         (state.hash, objects(&state)),
                         "{path:?} byte {byte}"
                     ),
-                    Err(StoreError::Corrupt { .. } | StoreError::NewerFormat { .. }) => {
+                    Err(StoreError::Corrupt { .. } | StoreError::UnknownFormat { .. }) => {
                         rejected += 1;
                     }
                     Err(other) => panic!("{path:?} byte {byte}: {other}"),
@@ -466,7 +466,10 @@ fn a_newer_format_is_rejected_and_left_alone() {
             make_newer(&mut bytes);
             newer.open(&path).unwrap().write(&bytes, 0).unwrap();
             let opened = Member::open(&newer).err();
-            assert!(matches!(opened, Some(StoreError::NewerFormat { .. })), "{path:?}: {opened:?}");
+            assert!(
+                matches!(opened, Some(StoreError::UnknownFormat { .. })),
+                "{path:?}: {opened:?}"
+            );
             assert!(newer.content(&path) == bytes, "nothing was changed");
         }
     }

@@ -10,7 +10,7 @@
 pub(crate) mod record;
 mod recover;
 
-pub(crate) use recover::{LogConfig, Recovered, identity, is_same_member, scan};
+pub(crate) use recover::{LogConfig, Recovered, identity, scan};
 
 use crate::codec::{put_bytes, put_u64};
 use crate::disk::{Disk, DiskFile, is_short_of_descriptors, sync_dir};

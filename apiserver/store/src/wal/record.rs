@@ -21,7 +21,7 @@ use crate::error::StoreError;
 use std::borrow::Cow;
 use std::path::Path;
 
-/// The newest version of records, which this binary writes. Version 1 had neither cluster ids nor encryption.
+/// The version of records. Every release has written this one.
 pub(crate) const VERSION: u8 = 2;
 /// Length of the envelope in front of the payload.
 pub(crate) const ENVELOPE: usize = 28;
@@ -33,7 +33,6 @@ const FLAG_SEALED: u32 = 1;
 /// A record with a valid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VerifiedRecord<'a> {
-    pub(crate) version: u8,
     pub(crate) kind: u8,
     pub(crate) durable: u32,
     pub(crate) file: u64,
@@ -47,8 +46,8 @@ pub(crate) struct VerifiedRecord<'a> {
 pub(crate) enum RecordError {
     /// The record is zeros, is truncated, or has a wrong checksum.
     Invalid(&'static str),
-    /// Intact, but of a newer version, or with unknown flags.
-    Newer(u8),
+    /// Intact, but of another version, or with unknown flags.
+    Unknown(u8),
 }
 
 impl RecordError {
@@ -57,7 +56,7 @@ impl RecordError {
         let file = file.to_owned();
         match self {
             Self::Invalid(reason) => StoreError::Corrupt { file, offset, reason: reason.into() },
-            Self::Newer(found) => StoreError::NewerFormat { file, found, known: VERSION },
+            Self::Unknown(found) => StoreError::UnknownFormat { file, found, known: VERSION },
         }
     }
 }
@@ -74,7 +73,6 @@ pub(crate) enum OpenError {
 /// A record's fields besides the payload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordHeader {
-    pub(crate) version: u8,
     pub(crate) kind: u8,
     pub(crate) durable: u32,
     pub(crate) file: u64,
@@ -82,8 +80,8 @@ pub(crate) struct RecordHeader {
 
 impl<'a> VerifiedRecord<'a> {
     pub(crate) fn header(&self) -> RecordHeader {
-        let Self { version, kind, durable, file, .. } = *self;
-        RecordHeader { version, kind, durable, file }
+        let Self { kind, durable, file, .. } = *self;
+        RecordHeader { kind, durable, file }
     }
 
     /// The decrypted payload.
@@ -159,11 +157,11 @@ pub(crate) fn read_record(bytes: &[u8]) -> Result<(VerifiedRecord<'_>, usize), R
     }
     let version = head[2];
     let kind = head[3];
-    if version > VERSION || flags & !FLAG_SEALED != 0 {
-        return Err(RecordError::Newer(version));
+    if version != VERSION || flags & !FLAG_SEALED != 0 {
+        return Err(RecordError::Unknown(version));
     }
     let sealed = flags & FLAG_SEALED != 0;
-    let record = VerifiedRecord { version, kind, durable, file, sealed, head, payload };
+    let record = VerifiedRecord { kind, durable, file, sealed, head, payload };
     Ok((record, ENVELOPE + payload.len()))
 }
 
@@ -266,7 +264,7 @@ mod tests {
         let mut bytes = Vec::<u8>::new();
         write_record(&mut bytes, None, 3, (7, 0), |out| out.push(1));
         make_newer(&mut bytes);
-        assert_eq!(read_record(&bytes), Err(RecordError::Newer(VERSION + 1)));
+        assert_eq!(read_record(&bytes), Err(RecordError::Unknown(VERSION + 1)));
     }
 
     #[test]

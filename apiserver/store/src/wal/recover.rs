@@ -24,12 +24,11 @@ use std::sync::Arc;
 /// The contents recovered from the log.
 #[derive(Clone, Default)]
 pub(crate) struct Recovered {
-    /// `None` if the log is new. Version 1 had no cluster ids, so its cluster id is 0.
+    /// `None` if the log is new.
     pub(crate) identity: Option<Identity>,
     pub(crate) hard_state: HardState,
     pub(crate) conf_state: ConfState,
-    /// The position before the first entry; the term is 0 if it is unknown. None if the log does not record it, which
-    /// happens in version 1 if there are no entries either.
+    /// The position before the first entry; the term is 0 if it is unknown. `None` if the log is new.
     pub(crate) base: Option<Position>,
     /// Contiguous entries.
     pub(crate) entries: VecDeque<Entry>,
@@ -43,8 +42,6 @@ pub(crate) struct ScannedLog {
     full: VecDeque<FullSegment>,
     /// Where the records of the last file end.
     offset: u64,
-    /// The last file is of version 1.
-    old_format: bool,
     pub(crate) recovered: Recovered,
 }
 
@@ -77,8 +74,8 @@ pub(crate) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, 
                     return Ok(Some(head.identity));
                 }
             }
-            Err(RecordError::Newer(found)) => {
-                return Err(StoreError::NewerFormat { file: path, found, known: VERSION });
+            Err(RecordError::Unknown(found)) => {
+                return Err(StoreError::UnknownFormat { file: path, found, known: VERSION });
             }
             _ => {}
         }
@@ -96,8 +93,7 @@ pub(crate) fn scan(
 ) -> Result<ScannedLog, StoreError> {
     let mut segments = open_segments(disk, dir)?;
     let unused = split_unused(&mut segments);
-    let mut log =
-        Scanner { dir, key, recovered: Recovered::default(), full: VecDeque::new(), version: 0 };
+    let mut log = Scanner { dir, key, recovered: Recovered::default(), full: VecDeque::new() };
     let mut previous_end = None;
     for (place, segment) in segments.iter().enumerate() {
         let end = log.segment(segment, previous_end)?;
@@ -110,14 +106,13 @@ pub(crate) fn scan(
     if let Some(last) = segments.last() {
         check_tail(last, dir, offset)?;
     }
-    let Scanner { recovered, full, version, .. } = log;
-    let old_format = version < VERSION && !segments.is_empty();
-    Ok(ScannedLog { segments, unused, full, offset, old_format, recovered })
+    let Scanner { recovered, full, .. } = log;
+    Ok(ScannedLog { segments, unused, full, offset, recovered })
 }
 
 impl ScannedLog {
     /// Removes unused files and a torn tail, and continues from `recovered`, which the caller may
-    /// have changed. On return the log has a durable head of the current version.
+    /// have changed. On return the log has a durable head.
     pub(crate) fn open(
         mut self,
         disk: Arc<dyn Disk>,
@@ -158,9 +153,6 @@ impl ScannedLog {
             conf_state: self.recovered.conf_state,
             buffer: Vec::new(),
         };
-        if self.old_format {
-            wal.roll()?;
-        }
         if wal.offset == 0 {
             wal.write_head()?;
         }
@@ -262,8 +254,6 @@ struct Scanner<'a> {
     key: &'a cipher::KeyFile,
     recovered: Recovered,
     full: VecDeque<FullSegment>,
-    /// The format version of the last head that was read.
-    version: u8,
 }
 
 impl Scanner<'_> {
@@ -282,9 +272,9 @@ impl Scanner<'_> {
         loop {
             let (record, length) = match read_record(&segment.bytes[at..]) {
                 Ok(found) => found,
-                Err(RecordError::Newer(found)) => {
+                Err(RecordError::Unknown(found)) => {
                     let file = segment_path(self.dir, segment.id);
-                    return Err(StoreError::NewerFormat { file, found, known: VERSION });
+                    return Err(StoreError::UnknownFormat { file, found, known: VERSION });
                 }
                 Err(RecordError::Invalid(_)) => return Ok(at as u64),
             };
@@ -312,7 +302,7 @@ impl Scanner<'_> {
         previous: Option<(u64, u64)>,
     ) -> Result<(), StoreError> {
         let knows = |cipher: &Arc<Cipher>| cipher.is_same_key(&head.check);
-        if record.version > 1 && !self.key.cipher.as_ref().is_some_and(knows) {
+        if !self.key.cipher.as_ref().is_some_and(knows) {
             return Err(self.key.error());
         }
         self.check_identity(head.identity)?;
@@ -320,9 +310,8 @@ impl Scanner<'_> {
             let reason = format!("the records end here, not at {}", head.previous_end);
             return Err(self.corrupt(id, end, reason));
         }
-        self.version = record.version;
         self.recovered.identity = Some(head.identity);
-        let Some(begin) = head.begin else { return Ok(()) };
+        let begin = head.begin;
         if record.kind == KIND_RESET {
             for full in &mut self.full {
                 full.last_index = full.last_index.min(begin.index);
@@ -344,7 +333,7 @@ impl Scanner<'_> {
 
     fn check_identity(&self, found: Identity) -> Result<(), StoreError> {
         match self.recovered.identity {
-            Some(expected) if !is_same_member(expected, found) => {
+            Some(expected) if expected != found => {
                 Err(StoreError::OtherMember { dir: self.dir.to_owned(), found, expected })
             }
             _ => Ok(()),
@@ -356,18 +345,11 @@ impl Scanner<'_> {
     }
 }
 
-/// True if both are the same member. Version 1 had no cluster ids, so `older` may lack one.
-pub(crate) fn is_same_member(older: Identity, newer: Identity) -> bool {
-    older.member_id == newer.member_id
-        && (older.cluster_id == newer.cluster_id || older.cluster_id == 0)
-}
-
 /// The first record of a file.
 struct Head {
     previous_end: u64,
     identity: Identity,
-    /// Unknown in version 1.
-    begin: Option<Position>,
+    begin: Position,
     check: Vec<u8>,
 }
 
@@ -416,7 +398,7 @@ impl Recovered {
         })?;
         let mut reader = Reader::new(&payload);
         match record.kind {
-            KIND_SEGMENT | KIND_RESET => return Ok(Some(read_head(record.version, &mut reader)?)),
+            KIND_SEGMENT | KIND_RESET => return Ok(Some(read_head(&mut reader)?)),
             KIND_HARD_STATE => self.hard_state = read_hard_state(&mut reader)?,
             KIND_ENTRY => self.entry(read_entry(&mut reader)?)?,
             KIND_CONF_STATE => {
@@ -452,14 +434,10 @@ impl Recovered {
     }
 }
 
-fn read_head(version: u8, reader: &mut Reader<'_>) -> Result<Head, CodecError> {
+fn read_head(reader: &mut Reader<'_>) -> Result<Head, CodecError> {
     let previous_end = reader.u64()?;
-    let mut identity = Identity { member_id: reader.u64()?, cluster_id: 0 };
-    if version == 1 {
-        return Ok(Head { previous_end, identity, begin: None, check: Vec::new() });
-    }
-    identity.cluster_id = reader.u64()?;
-    let begin = Some(Position { index: reader.u64()?, term: reader.u64()? });
+    let identity = Identity { member_id: reader.u64()?, cluster_id: reader.u64()? };
+    let begin = Position { index: reader.u64()?, term: reader.u64()? };
     Ok(Head { previous_end, identity, begin, check: reader.rest().to_vec() })
 }
 

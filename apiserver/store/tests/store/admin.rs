@@ -215,7 +215,7 @@ async fn a_damaged_snapshot_file_is_rejected() {
         fs::write(&file, bytes).unwrap();
         let error = inspect_snapshot(&file).err();
         let damaged =
-            matches!(error, Some(StoreError::Corrupt { .. } | StoreError::NewerFormat { .. }));
+            matches!(error, Some(StoreError::Corrupt { .. } | StoreError::UnknownFormat { .. }));
         assert!(damaged, "{what}: {error:?}");
     };
     for place in (0..100).chain((100..bytes.len()).step_by(37)).chain([bytes.len() - 1]) {
