@@ -36,7 +36,7 @@ impl Member for ThisMember {
         };
         match error.downcast_ref() {
             Some(Declined { status: StatusCode::NOT_FOUND, .. }) => {
-                Err(ConnectError::Unsupported(node.into()))
+                Err(ConnectError::Simulated(node.into()))
             }
             _ => Err(ConnectError::Failed(error)),
         }

@@ -27,7 +27,7 @@ impl Release {
         Some(Release { major, minor })
     }
 
-    /// The release in a kubelet's version such as `v1.37.0+rkube.0.3.0.85ef82b7c0de`.
+    /// The release in the version of a kubelet or an API server, such as `v1.37.0+rkube.0.3.0.85ef82b7c0de`.
     pub fn of_kubelet(version: &str) -> Option<Release> {
         Release::of_version(rkube_version_of_kubelet(version)?)
     }

@@ -85,7 +85,7 @@ pub async fn get_from<T: DeserializeOwned>(http: &Http, path: &str) -> Result<T>
 }
 
 fn no_history() -> Error {
-    Error::msg("the server keeps no history: it is not rkube, or it runs an earlier version")
+    Error::msg("the server keeps no history, because it is not rkube")
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ pub use rkube_wire::status::Status;
 pub const INTERRUPTED: u8 = 130;
 
 const NO_PLANS: &str = "the server does not support plans";
-const OLD_AGENT: &str = "the node's agent is too old for this command; upgrade rkube there";
 
 /// A command's failure. `Display` is the text for stderr, as kubectl prints it, without a trailing newline.
 #[derive(Debug, thiserror::Error)]
@@ -26,9 +25,9 @@ pub enum Error {
     /// The server has no plan API.
     #[error("error: {NO_PLANS}")]
     NoPlans,
-    /// A node's agent lacks a route.
-    #[error("error: {OLD_AGENT}")]
-    OldAgent,
+    /// A node has attempted an operation on an image or a registry, and has failed.
+    #[error("error: {0}")]
+    NodeFailed(String),
     /// A message that is printed without a prefix.
     #[error("{0}")]
     Plain(String),
@@ -118,9 +117,8 @@ impl Error {
     pub fn unprefixed(&self) -> String {
         match self {
             Error::Status(s) => s.message.clone(),
-            Error::Message(m) => m.clone(),
+            Error::Message(m) | Error::NodeFailed(m) => m.clone(),
             Error::NoPlans => NO_PLANS.into(),
-            Error::OldAgent => OLD_AGENT.into(),
             other => other.to_string(),
         }
     }

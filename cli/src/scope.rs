@@ -48,7 +48,7 @@ impl Scope {
         }
         match http.get(&tenancy::path(namespace, "catalog")).await {
             Ok(_) => Ok(Scope::Namespace(namespace.to_owned())),
-            // A member of an earlier release responds like that too.
+            // The user is no tenant, or the namespace does not exist yet.
             Err(error) if error.is_forbidden() || error.is_not_found() => Ok(Scope::Cluster),
             Err(error) => Err(error),
         }

@@ -16,7 +16,7 @@ const MAX_ATTEMPTS: usize = 50;
 /// The digests of configurations, which determine the files of an image, by manifest digest.
 type ImageIds = BTreeMap<String, String>;
 
-/// Reads a node's response to an import. It has only names if the node was not asked to share, or is too old to.
+/// Reads a node's response to an import. It has only names if the node was not asked to share.
 pub fn parse(response: &[u8]) -> Loaded {
     serde_json::from_slice(response).unwrap_or_else(|_| {
         let text = String::from_utf8_lossy(response);

@@ -7,7 +7,7 @@ use crate::object::typed::find_annotation;
 use k8s_openapi::api::core::v1::Node;
 
 /// The Node annotation for the transport to the node's pods. A node that sets it also has an address within its pod
-/// CIDR, which makes it a part of the ring; agents of earlier versions and hollow nodes have none.
+/// CIDR, which makes it a part of the ring; hollow nodes have none.
 pub const POD_NETWORK: &str = "rkube.dev/pod-network";
 
 /// The Node annotation with the comma-separated names of the nodes that no longer respond to this node's probes.

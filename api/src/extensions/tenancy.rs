@@ -1,13 +1,13 @@
 //! Builds, images and file transfers for a tenant: a user who may run pods in a namespace, but lacks `nodes/proxy`.
 //!
-//! The routes are below `/rkube/v1/namespaces/NAMESPACE`. All require the permissions to `create` `pods` and `pods/exec`
-//! in that namespace, which the role `edit` has.
+//! The routes are below `/rkube/v1/namespaces/NAMESPACE`. Unless noted, they require the permissions to `create` `pods` and
+//! `pods/exec` in that namespace, which the role `edit` has.
 //!
 //! | Route | Effect |
 //! | --- | --- |
 //! | `GET /nodes` | Lists the nodes, with only the fields by which a client chooses one for a build or a port. |
 //! | `GET`, `PUT /catalog` | Reads or replaces the namespace's [`Catalog`](super::images::Catalog), as a ConfigMap. |
-//! | `GET /projects/PROJECT/networks/NAME` | Returns the [status of a shared network](super::ownership::NetworkStatus). |
+//! | `GET /projects/PROJECT/networks/NAME` | Returns the [status of a shared network](super::ownership::NetworkStatus). It requires only the permission to `create` `networkpolicies`. |
 //! | `POST /logins` | Encrypts registry logins for a pull Secret. It requires only the permission to `create` `secrets`. |
 //! | `POST /directory-class` | Creates the [class of Compose's volumes](super::docker::directory_class). |
 //! | `/nodes/NODE/build/…`, `/nodes/NODE/images/…` | The agent's routes, on the namespace's cache and images. |
@@ -27,7 +27,6 @@
 //! - An image enters a namespace's catalog only if the namespace has built it, if the cluster's catalog has it, or if an
 //!   administrator builds or runs it there.
 //! - A route acts on a pod only if admission accepts an exec in it, and if it meets the enforced Pod Security level.
-//! - An agent or a member of an earlier release rejects these routes, and does not read the catalogs of namespaces.
 //!
 //! # Assumptions
 //!

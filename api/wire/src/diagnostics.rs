@@ -6,7 +6,7 @@
 //! | [`Verdict`] | an annotation of the pending pod: [`Verdict::of`] | `get` on `pods` |
 //! | [`Denial`] | an annotation of an event about the pod: [`Denial::of`] | `list` on `events` |
 //!
-//! Earlier releases report none of these. Users who may edit a pod or an event can also write these annotations, so a
+//! Users who may edit a pod or an event can also write these annotations, so a
 //! client escapes their text like that of any other object.
 
 mod verdict;
@@ -104,7 +104,7 @@ impl PodDiagnostics {
     pub const SEGMENT: &str = "diagnostics";
 
     /// The path on the API server. Any error means that the facts are unavailable: the pod has no node, the node is
-    /// unreachable, or the API server or the agent is of an earlier release.
+    /// unreachable.
     pub fn path(namespace: &str, pod: &str) -> String {
         let namespace = escape(namespace);
         let pod = escape(pod);

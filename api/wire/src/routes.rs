@@ -50,9 +50,6 @@ pub enum RouteOutcome {
     #[serde(rename_all = "camelCase")]
     Served {
         status: u16,
-        /// Whether the proxy implements [`rkube_api::ingress::extensions`]. That of release 4c84ab52 ignores them.
-        #[serde(default)]
-        has_extensions: bool,
         /// That the node's firewall drops the connections of visitors, a semicolon, and the remedy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         firewall: Option<String>,

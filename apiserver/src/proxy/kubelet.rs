@@ -79,11 +79,6 @@ pub async fn to_kubelet(
             None => switch(&api.stopping, on_upgrade, backend),
         };
     }
-    if is_deleted && backend.status() == StatusCode::NOT_FOUND {
-        let why =
-            format!("node {node} runs an earlier release, which keeps no logs of deleted pods");
-        return Err(ApiError::bad_request(why));
-    }
     if is_log && backend.status() == StatusCode::BAD_REQUEST {
         // kubectl shows the reason only if it is in a Status.
         let text = Limited::new(backend.into_body(), MAX_REASON_BYTES).collect().await;

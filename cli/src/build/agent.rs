@@ -118,24 +118,12 @@ impl<'a> Agent<'a> {
         }
         let body = self.collect(body).await?;
         let status = Status::parse(head.status.as_u16(), &body);
-        Err(match head.status {
-            _ if status.is_status_object && self.scope == Scope::Cluster => {
-                explain_denial(Error::Status(Box::new(status)))
-            }
-            _ if status.is_status_object => Error::Status(Box::new(status)),
-            StatusCode::NOT_FOUND if path.ends_with("/export") => {
-                Error::msg(format!("node {node} does not support --output: upgrade rkube there"))
-            }
-            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if !path.ends_with("/files") => {
-                Error::msg(format!(
-                    "node {node} has no builder: upgrade rkube there, or choose another node with --node"
-                ))
-            }
-            code => Error::msg(format!(
-                "node {node}: {} ({code})",
-                printable(String::from_utf8_lossy(&body).trim())
-            )),
-        })
+        if !status.is_status_object {
+            let text = printable(String::from_utf8_lossy(&body).trim());
+            return Err(Error::msg(format!("node {node}: {text} ({})", head.status)));
+        }
+        let error = Error::Status(Box::new(status));
+        Err(if self.scope == Scope::Cluster { explain_denial(error) } else { error })
     }
 
     async fn collect(&self, body: Body) -> Result<Bytes> {
@@ -162,7 +150,7 @@ pub fn explain_denial(mut error: Error) -> Error {
     {
         status.message.push_str(
             "\nA build needs the role edit in its namespace, which --namespace selects, or access to nodes and \
-             nodes/proxy. Members of earlier releases let only administrators build.",
+             nodes/proxy.",
         );
     }
     error

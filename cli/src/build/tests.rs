@@ -175,7 +175,7 @@ async fn unavailable_builder_is_explained() {
     let denied = json!({"kind": "Status", "code": 403, "message": "forbidden"}).to_string();
     for (status, body, expected) in [
         (403, denied.as_str(), "only administrators"),
-        (404, "404 page not found", "node n1 has no builder"),
+        (404, "404 page not found", "node n1: 404 page not found"),
         (200, "\"heartbeat\"\n", "lost the connection to the builder on node n1"),
     ] {
         let error = failure(status, body.into()).await;

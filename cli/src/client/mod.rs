@@ -17,6 +17,7 @@ use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
+use rkube_api::release::{self, Release};
 use rkube_client::{Endpoints, Protocol, Route, chain, members};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -332,6 +333,15 @@ impl Http {
             .into_body()
             .into_data_stream()
             .map(move |piece| piece.map_err(|e| this.connection_lost(&e))))
+    }
+
+    /// Fails if the server runs a release before `required`. `operation` is the subject of the error's sentence.
+    pub async fn require_release(&self, required: Release, operation: &str) -> Result<()> {
+        let version = self.get("/version").await?;
+        let release = version["gitVersion"].as_str().and_then(Release::of_kubelet);
+        let server = release::Machine { name: format!("the server {}", self.server), release };
+        release::require(required, operation, [server])
+            .map_err(|outdated| Error::msg(outdated.to_string()))
     }
 
     /// The cause of an interrupted stream. A server closes the connections of a user who has been revoked.

@@ -233,8 +233,7 @@ async fn replicate(
                 entry.nodes.insert(node);
                 return Ok(());
             }
-            Err(Error::Message(why)) => failures.push(format!("{node}: {why}")),
-            Err(error) => failures.push(format!("{node}: {error}")),
+            Err(error) => failures.push(format!("{node}: {}", error.unprefixed())),
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }

@@ -28,6 +28,7 @@ use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use rkube_api::extensions::images::{PushRequest, ResolveRequest, check_tag, is_valid};
+use rkube_api::terminal::printable;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -133,12 +134,11 @@ async fn send(ctx: &Context, method: Method, path: &str, body: Body) -> Result<B
     }
     let body = collect(path, body).await?;
     let status = Status::parse(head.status.as_u16(), &body);
-    Err(match head.status {
-        _ if status.is_status_object => Error::Status(Box::new(status)),
-        StatusCode::NOT_FOUND => Error::OldAgent,
-        // The text may come from a registry.
-        _ => Error::msg(String::from_utf8_lossy(&body).trim().replace(char::is_control, " ")),
-    })
+    if status.is_status_object {
+        return Err(Error::Status(Box::new(status)));
+    }
+    // The text may come from a registry.
+    Err(Error::NodeFailed(printable(String::from_utf8_lossy(&body).trim())))
 }
 
 fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T> {

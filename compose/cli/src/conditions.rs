@@ -38,10 +38,6 @@ const FATAL_REJECTIONS: [&str; 3] = ["violates PodSecurity", "must specify", "is
 /// The number of failed attempts after which a Job that retries is not expected to become healthy.
 const MAX_FAILED_ATTEMPTS: i64 = 2;
 
-/// Why a container does not follow its control.
-pub const UNSUPPORTED: &str =
-    "cannot be stopped, because its node is unreachable or needs an upgrade of rkube";
-
 const CLOSED_PORT: &str = "does not accept connections on its port";
 
 /// A state to wait for.
@@ -151,9 +147,6 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
         return None;
     }
     let is_known = state != State::Unknown;
-    if is_known && container.is_pending() && container.id().is_some() && condition.is_null() {
-        return Some((UNSUPPORTED.into(), Some(FAILURE_TIMEOUT)));
-    }
     if is_known && state != State::Running && exit["reason"] == "StartError" {
         return fatal(format!("failed to start: {}", text(&exit["message"])));
     }

@@ -19,7 +19,7 @@
 //!   next `up`.
 
 use super::args::WaitFlags;
-use super::conditions::{Goal, PORT_TIMEOUT, UNSUPPORTED};
+use super::conditions::{Goal, PORT_TIMEOUT};
 use super::node_paths;
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
@@ -541,10 +541,7 @@ impl<'a> Lifecycle<'a> {
         }
         let stopping = self.stop_containers(workload, only);
         let pods = self.pods(workload)?;
-        tokio::select! {
-            result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), stopping) => result,
-            name = self.find_unsupported(workload) => Err(Error::msg(format!("container {} {UNSUPPORTED}", name?))),
-        }
+        self.or_report_overdue(pods.first().unwrap_or(workload.value()), stopping).await
     }
 
     /// Deletes the runs of a suspended CronJob that have not ended. It does not wait for unreachable nodes.
@@ -609,21 +606,6 @@ impl<'a> Lifecycle<'a> {
                 () = self.force.cancelled(), if !is_forced => {}
             }
         }
-    }
-
-    /// After a delay, waits for a container whose node reports nothing about its control. Returns the container's name.
-    async fn find_unsupported(&self, workload: &OwnedWorkload) -> Result<String> {
-        tokio::time::sleep(OVERDUE_DELAY).await;
-        let ignores_control = |container: &Container<'_>| {
-            container.control().is_some()
-                && container.id().is_some()
-                && container.condition().is_null()
-        };
-        let name = self.tracker.until(|snapshot| {
-            let container = containers(snapshot, workload).into_iter().find(ignores_control)?;
-            Some(container.name(&self.session.project))
-        });
-        name.await
     }
 
     /// Waits for a pod's termination, and reports if that takes much longer than its grace period. Later it fails.

@@ -48,15 +48,6 @@ impl Verdict {
         matches!(self, Verdict::Forbidden(_) | Verdict::Unsupported)
     }
 
-    /// Whether the node may be too old for rkube's annotations.
-    pub fn may_ignore_extensions(&self) -> bool {
-        matches!(
-            self,
-            Verdict::Unsupported
-                | Verdict::Tested(RouteOutcome::Served { has_extensions: false, .. })
-        )
-    }
-
     fn is_final(&self) -> bool {
         self.is_served() || self.is_untestable()
     }
@@ -66,7 +57,7 @@ impl Verdict {
         match self {
             Verdict::Pending => "the service has not responded".into(),
             Verdict::Failed(cause) | Verdict::Forbidden(cause) => cause.clone(),
-            Verdict::Unsupported => "the node is simulated, or rkube needs an upgrade".into(),
+            Verdict::Unsupported => "the node is simulated".into(),
             Verdict::Tested(RouteOutcome::Served { status, .. }) => format!("it returns {status}"),
             Verdict::Tested(RouteOutcome::PortClosed { cause }) => {
                 format!("the proxy cannot listen ({cause})")

@@ -10,7 +10,6 @@ use super::tracker::Tracker;
 use super::wait::{REPORT_DELAY, findings};
 use futures::future::join_all;
 use rkube_api::extensions::acme::{self, Status};
-use rkube_api::ingress::extensions::is_extension;
 use rkube_api::kinds;
 use rkube_api::object::{fields, find_annotation, name, number, text};
 use rkube_cli::error::{Error, Result};
@@ -112,16 +111,6 @@ impl Route<'_> {
                 testing.await
             }
         };
-        let keys = fields(&self.ingress["metadata"]["annotations"]).map(|(key, _)| key.as_str());
-        let extensions = Vec::from_iter(keys.filter(|key| is_extension(key))).join(", ");
-        if !extensions.is_empty() {
-            for (node, _) in verdicts.iter().filter(|(_, verdict)| verdict.may_ignore_extensions())
-            {
-                warn(format!(
-                    "the node {node} may serve {url} without {extensions}; upgrade rkube there, unless it is simulated"
-                ));
-            }
-        }
         let mut failures = verdicts.iter().filter(|(_, v)| !v.is_served() && !v.is_untestable());
         if verdicts.iter().any(|(_, verdict)| verdict.is_served()) {
             if verdicts

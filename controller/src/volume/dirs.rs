@@ -109,11 +109,7 @@ fn node_error(node: &str, status: StatusCode, body: &[u8]) -> NodeError {
     let json = serde_json::from_slice::<Value>(body).ok();
     let message = json.as_ref().and_then(|parsed| parsed["message"].as_str()).map(str::to_owned);
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned());
-    let message = match status {
-        StatusCode::METHOD_NOT_ALLOWED => "its version of rkube is too old; upgrade it".into(),
-        _ if message.is_empty() => status.to_string(),
-        _ => message,
-    };
+    let message = if message.is_empty() { status.to_string() } else { message };
     NodeError {
         no_space: status == StatusCode::INSUFFICIENT_STORAGE,
         message: format!("node {node}: {message}"),
@@ -129,7 +125,6 @@ impl VolumeDirs for Agents {
         bytes: i64,
         kind: VolumeKind,
     ) -> Result<VolumeDir, NodeError> {
-        // An older agent rejects a field that it does not know, so only the necessary one is sent.
         let body = match kind {
             VolumeKind::Limited => json!({"bytes": bytes}),
             VolumeKind::Unlimited => json!({"bytes": bytes, "unlimited": true}),
@@ -173,7 +168,5 @@ mod tests {
         let away = parse(StatusCode::BAD_GATEWAY, status);
         assert_eq!((away.no_space, away.message.as_str()), (false, "node n: no route to it"));
         assert_eq!(parse(StatusCode::BAD_GATEWAY, "").message, "node n: 502 Bad Gateway");
-        let earlier = parse(StatusCode::METHOD_NOT_ALLOWED, "use PUT or DELETE");
-        assert!(earlier.message.ends_with("upgrade it"), "{earlier}");
     }
 }

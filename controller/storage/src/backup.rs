@@ -154,8 +154,6 @@ impl SetBackup<'_> {
         let mut reports: Vec<BackupReport> = node.run(task).await?;
         ensure!(reports.len() == self.set.len(), "node {} did not report every volume", node.name);
         for BackupReport { saved, .. } in &mut reports {
-            // An earlier agent uses its own clock. If that is wrong, the backup would be due again at once.
-            saved.time = saved.time.max(start).min(Timestamp::now());
             saved.problem = saved.problem.as_deref().map(shortened);
         }
         for warning in &node.warnings {

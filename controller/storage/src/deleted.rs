@@ -26,6 +26,7 @@ use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::extensions::provisioning::built_in_volume;
 use rkube_api::object::typed::annotation;
 use rkube_api::quantity::Quantity;
+use rkube_api::release::{self, Release};
 use rkube_wire::volumes::deleted::{Deleted, DeletedData, Listing};
 use rkube_wire::volumes::tasks::Task;
 use serde_json::json;
@@ -37,6 +38,17 @@ use tokio::time::Instant;
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 /// Volumes count as deleted together if their times differ by no more than this.
 const MAX_DELETION_SPREAD: SignedDuration = SignedDuration::from_mins(5);
+
+/// `None` if the node is simulated.
+async fn deleted_on(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    node: &str,
+) -> Result<Option<Vec<DeletedData>>> {
+    let object = inventory.nodes.get(node).map(AsRef::as_ref);
+    release::require(Release::V0_4, "listing deleted volumes", object)?;
+    node::query(cluster, node, Task::ListDeleted {}).await
+}
 
 /// The deleted volumes that the user may restore.
 pub async fn list(cluster: &Cluster, inventory: &Inventory) -> Result<Listing> {
@@ -50,7 +62,7 @@ pub async fn list(cluster: &Cluster, inventory: &Inventory) -> Result<Listing> {
     let namespaces =
         Api::<Namespace>::all(cluster.client.clone()).list(&ListParams::default()).await?;
     let namespace_uids = BTreeSet::from_iter(namespaces.iter().filter_map(ResourceExt::uid));
-    let query = |node| node::query::<Vec<DeletedData>>(cluster, node, Task::ListDeleted {});
+    let query = |node| deleted_on(cluster, inventory, node);
     for (node, result) in node::on_ready_nodes(inventory, query).await {
         let found = result.unwrap_or_else(|error| {
             listing.unknown.insert(node.into(), describe(&error));

@@ -33,8 +33,8 @@ pub trait Member: Send + Sync {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    #[error("node {0} is simulated or needs a newer rkube")]
-    Unsupported(String),
+    #[error("node {0} is simulated")]
+    Simulated(String),
     #[error(transparent)]
     Failed(anyhow::Error),
 }

@@ -25,20 +25,7 @@ pub struct Node<'a> {
     pub warnings: Vec<String>,
 }
 
-/// The agent has rejected a task that it does not know, and has done nothing.
-#[derive(Debug, thiserror::Error)]
-#[error("its agent needs a newer rkube for this")]
-pub struct Outdated;
-
-/// Earlier agents report an unknown task only through serde's message.
-fn classify(error: anyhow::Error) -> anyhow::Error {
-    let message = error.to_string();
-    let is_unknown =
-        ["unknown variant `", "unknown field `"].iter().any(|start| message.starts_with(start));
-    if is_unknown { Outdated.into() } else { error }
-}
-
-/// Executes one task on a connection of its own. `None` if the node is simulated, or its agent is [`Outdated`].
+/// Executes one task on a connection of its own. `None` if the node is simulated.
 pub async fn query<T: DeserializeOwned>(
     cluster: &Cluster,
     node: &str,
@@ -46,14 +33,10 @@ pub async fn query<T: DeserializeOwned>(
 ) -> Result<Option<T>> {
     let mut node = match Node::connect(cluster, node).await {
         Ok(node) => node,
-        Err(ConnectError::Unsupported(_)) => return Ok(None),
+        Err(ConnectError::Simulated(_)) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    match node.run(task).await {
-        Ok(result) => Ok(Some(result)),
-        Err(error) if error.is::<Outdated>() => Ok(None),
-        Err(error) => Err(error),
-    }
+    node.run(task).await.map(Some)
 }
 
 /// Runs a query for each node that is ready, and returns the results with the nodes' names.
@@ -141,12 +124,7 @@ impl<'a> Node<'a> {
     /// Waits for the result of the present task. Its data goes to `data_sink`, or else to the user.
     async fn result(&mut self, data_sink: Option<&Sender>) -> Result<Value> {
         loop {
-            let frame = self
-                .from
-                .next()
-                .await
-                .map_err(classify)
-                .with_context(|| format!("node {}", self.name))?;
+            let frame = self.from.next().await.with_context(|| format!("node {}", self.name))?;
             if let Frame::Warning(text) = &frame {
                 self.warnings.push(text.clone());
             }

@@ -24,7 +24,7 @@ pub fn limit(inventory: &Inventory, local: LocalClaim, size: Quantity) -> Result
 pub async fn inspect(cluster: &Cluster, local: LocalClaim<'_>) -> Result<Option<Inspection>> {
     let response =
         node::query(cluster, local.node(), Task::Inspect { volume: local.volume_name() }).await?;
-    // An earlier agent cannot tell, so its volume counts as an ordinary one.
+    // The volume of a simulated node counts as an ordinary one.
     Ok(response.unwrap_or(Some(Inspection::default())))
 }
 

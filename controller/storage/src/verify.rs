@@ -160,7 +160,7 @@ pub async fn check_location(cluster: &Cluster, inventory: &Inventory) -> Result<
         checks.push(async move {
             ensure!(inventory.is_ready(node), "node {node} is not ready");
             let response = node::query::<Vec<Snapshot>>(cluster, node, task).await?;
-            response.with_context(|| ConnectError::Unsupported(node.clone()))
+            response.with_context(|| ConnectError::Simulated(node.clone()))
         });
     }
     let results: Vec<_> =

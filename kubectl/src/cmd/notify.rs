@@ -190,7 +190,7 @@ async fn await_test(ctx: &Context, name: &str, target: &Target) -> Result<()> {
             }
         }
     };
-    let silent = "the leader has not sent it, and may need a newer rkube";
+    let silent = "the leader has not sent it";
     match tokio::time::timeout(TEST_TIMEOUT, tested).await.unwrap_or(Ok(Some(silent.into())))? {
         None => ctx.io.line(format!("target {name} accepted a test message")),
         Some(error) => {

@@ -177,9 +177,7 @@ async fn grant(http: &Http, args: &CreateArgs, namespace: &str, token: &str) -> 
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
     let review = http.post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?;
     if review["status"]["authenticated"] != true {
-        return Err(Error::msg(
-            "the server does not accept the user's token; it needs a newer rkube",
-        ));
+        return Err(Error::msg("the server does not accept the user's token"));
     }
     let name = &args.name;
     let group = "rbac.authorization.k8s.io";

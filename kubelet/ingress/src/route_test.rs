@@ -73,7 +73,7 @@ impl RouteTester {
 }
 
 fn served(status: StatusCode) -> RouteOutcome {
-    RouteOutcome::Served { status: status.as_u16(), has_extensions: true, firewall: None }
+    RouteOutcome::Served { status: status.as_u16(), firewall: None }
 }
 
 /// The endpoints to which the routing sends the URL, if that is the backend that the test expects. The error is the

@@ -501,7 +501,6 @@ services:
     machine.shell(&format!("{earlier}ctl compose up --wait")).ok();
     each(&format!("{earlier}ctl compose exec $s touch /data/$s"));
     machine.shell(&format!("{earlier}ctl compose stop stopped")).ok();
-    assert_limit_works_or_is_reported(&machine);
     stop_up(&machine);
     start_up(&machine, "rkube");
     let commands = [
@@ -551,19 +550,4 @@ fn shared_by_projects() {
     machine.shell("rkubectl annotate ingress old edited=yes; rkubectl why ingress/old | grep 'over plain HTTP'").ok();
     machine.shell("curl -sI --noproxy '*' -H 'host: old.test' localhost | grep ' 503 '").ok();
     stop_up(&machine);
-}
-
-/// Deploys a route with a rate limit with the current rkubectl. A node of an earlier version may not know the limit.
-fn assert_limit_works_or_is_reported(machine: &Machine) {
-    let file = "services: {web: {image: 'registry.rkube.local/web:1', stop_grace_period: 0s,
-  x-rkube: {domains: [new.example], port: 8080, https: false, rate_limit: {requests: 1, per: 1h}}}}";
-    std::fs::write(machine.data().with_file_name("new.yaml"), file).unwrap();
-    let compose = "rkubectl compose -p new -f new.yaml";
-    let progress = machine.shell(&format!("{compose} up --wait 2>&1")).ok();
-    if !progress.contains("may serve http://new.example without rkube.dev/rate-limit") {
-        let request = "curl -sI --noproxy '*' -H 'host: new.example' localhost";
-        let responses = machine.shell(&format!("{request}; {request}")).ok();
-        assert!(responses.contains("429"), "{progress}{responses}");
-    }
-    machine.shell(&format!("{compose} down")).ok();
 }

@@ -50,15 +50,7 @@ pub async fn forward(
             forwarded = forwarded.header(name, value);
         }
     }
-    let response = exchange(tenant, node, forwarded, body, head.extensions.remove()).await?;
-    // The agent reports a missing image or pod with another status.
-    if is_scoped && response.status() == StatusCode::NOT_FOUND {
-        let why = format!(
-            "node {node} serves builds and images only to administrators; upgrade rkube there"
-        );
-        return Err(ApiError::new(Reason::Forbidden, why));
-    }
-    Ok(response)
+    exchange(tenant, node, forwarded, body, head.extensions.remove()).await
 }
 
 /// The beginning of the agent's routes for the namespace. The UID separates it from an earlier one of the same name.

@@ -55,11 +55,11 @@ pub async fn serve(
         let sealed = logins::seal(api, identity, namespace, request.into_body()).await?;
         return Ok(response::json(StatusCode::OK, &sealed));
     }
-    for subresource in ["", "exec"] {
-        let permission = Attributes { subresource, ..on_pods("create", namespace) };
+    let route = Route::parse(request.method(), namespace, rest);
+    for permission in required_permissions(route.as_ref(), namespace) {
         api.authorizer.authorize(identity, &permission).await?;
     }
-    let route = Route::parse(request.method(), namespace, rest).ok_or_else(ApiError::no_route)?;
+    let route = route.ok_or_else(ApiError::no_route)?;
     let view = api.storage.fresh_view().await?;
     let namespace_object = read(&view, &namespace_key(namespace))?;
     let missing = || ApiError::not_found("", "namespaces", namespace);
@@ -84,6 +84,19 @@ pub async fn serve(
         }
     };
     Ok(response::json(StatusCode::OK, &result))
+}
+
+/// Every user who can join a network may read its status, because a project must obey what the network imposes.
+fn required_permissions<'a>(route: Option<&Route<'_>>, namespace: &'a str) -> Vec<Attributes<'a>> {
+    let create_pods = || on_pods("create", namespace);
+    if matches!(route, Some(Route::Network { .. })) {
+        return vec![Attributes {
+            group: "networking.k8s.io",
+            resource: "networkpolicies",
+            ..create_pods()
+        }];
+    }
+    vec![create_pods(), Attributes { subresource: "exec", ..create_pods() }]
 }
 
 fn on_pods<'a>(verb: &'static str, namespace: &'a str) -> Attributes<'a> {

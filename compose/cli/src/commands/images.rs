@@ -113,7 +113,7 @@ pub async fn obtain(
     let only_pulls_missing =
         sources.values().all(|(_, source)| *source == Source::Resolve(PullPolicy::Missing));
     let deployed = deployed_references(live);
-    // A tenant's pods may have pull secrets that the user lacks, or run on nodes of an earlier release.
+    // A tenant's pods may have pull secrets that the user lacks.
     let may_leave_to_pods = deployed.is_empty() && Scope::of(ctx).await? != Scope::Cluster;
     let resolved = async {
         let node = build::choose_node(ctx).await?;
@@ -240,7 +240,7 @@ async fn resolve(
         _ => return Ok(found),
     }
     match pull_image(session, node, image, policy, flags.quiet_pull).await {
-        Err(Error::Message(cause)) if can_build => {
+        Err(Error::NodeFailed(cause)) if can_build => {
             session.report("Image", image, &format!("Building it instead: {cause}"));
             Ok(None)
         }
@@ -264,8 +264,8 @@ async fn pull_image(
     let pulled =
         images::resolve(session.images(), node, image, policy).await.map_err(
             |error| match error {
-                Error::Message(cause) if !cause.contains(image) => {
-                    Error::msg(format!("failed to pull {image}: {cause}"))
+                Error::NodeFailed(cause) if !cause.contains(image) => {
+                    Error::NodeFailed(format!("failed to pull {image}: {cause}"))
                 }
                 error => error,
             },

@@ -137,7 +137,7 @@ pub async fn complete(session: &Session<'_>, entries: &mut Map<String, Value>) -
         let name = text(&entry["name"]);
         *entry = match networks.iter().find(|network| network.entry.name == name) {
             Some(network) => json!(network.entry),
-            None if status(session, name).await?.is_some_and(|status| status.exists) => {
+            None if status(session, name).await?.exists => {
                 json!({"name": name, "external": true})
             }
             None => {
@@ -162,7 +162,7 @@ pub async fn create(host: &Host, args: &CreateNetworkArgs) -> Result<()> {
     let entry = Entry { name: name.clone(), internal: args.internal, labels: labels.collect() };
     check(host, args, &entry)?;
     let session = host.session().await?;
-    if status(&session, name).await?.is_some_and(|status| status.exists) {
+    if status(&session, name).await?.exists {
         return Err(exists());
     }
     ensure_namespace(&session).await?;

@@ -79,12 +79,7 @@ impl Route {
         }
         let mut status = Status::parse(head.status.as_u16(), &body);
         if !status.is_status_object {
-            status.message = match String::from_utf8_lossy(&body).trim() {
-                "404 page not found" => {
-                    format!("node {node} does not support this request; upgrade rkube there")
-                }
-                text => format!("node {node}: {text}"),
-            };
+            status.message = format!("node {node}: {}", String::from_utf8_lossy(&body).trim());
         }
         Err(Error::Status(Box::new(status)))
     }

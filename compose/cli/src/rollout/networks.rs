@@ -4,34 +4,30 @@ use crate::session::Session;
 use futures::future::try_join_all;
 use rkube_api::extensions::ownership::{Claim, NetworkStatus, Restrictions};
 use rkube_api::extensions::tenancy;
+use rkube_api::release::Release;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::model::Network;
 use rkube_compose_planner::{Model, names};
 use rkube_why::remedy::command;
 use std::collections::BTreeMap;
 
-/// The shared networks of a project whose status is known.
+/// The shared networks of a project.
 pub struct Shared<'a>(Vec<(&'a Network, NetworkStatus)>);
 
-/// `None`, after a warning, if the server is too old to know, or the user may not ask.
-pub async fn status(session: &Session<'_>, network: &str) -> Result<Option<NetworkStatus>> {
+pub async fn status(session: &Session<'_>, network: &str) -> Result<NetworkStatus> {
+    let http = session.cluster().http().await?;
+    http.require_release(Release::V0_4, "sharing a network between projects").await?;
     let route = format!(
         "projects/{}/networks/{}",
         names::label_value(&session.project),
         names::label_value(network)
     );
-    match session.cluster().http().await?.get(&tenancy::path(&session.namespace, &route)).await {
-        Err(error) if error.is_not_found() || error.is_forbidden() => {
-            let cause = error.unprefixed();
-            session.ctx.io.warn(&format!(
-                "failed to check who else uses the network {network}, and how: {cause}"
-            ));
-            Ok(None)
-        }
-        status => serde_json::from_value(status?).map_err(|error| {
-            Error::msg(format!("failed to parse the status of the network {network}: {error}"))
-        }),
-    }
+    http.get_typed(&tenancy::path(&session.namespace, &route)).await.map_err(|error| {
+        Error::msg(format!(
+            "failed to check who else uses the network {network}: {}",
+            error.unprefixed()
+        ))
+    })
 }
 
 impl<'a> Shared<'a> {
@@ -39,11 +35,7 @@ impl<'a> Shared<'a> {
         let networks = model.shared_networks();
         let statuses =
             try_join_all(networks.iter().map(|network| status(session, &network.name))).await?;
-        let known = networks
-            .into_iter()
-            .zip(statuses)
-            .filter_map(|(network, status)| Some((network, status?)));
-        Ok(Shared(known.collect()))
+        Ok(Shared(networks.into_iter().zip(statuses).collect()))
     }
 
     pub fn restrictions(&self) -> BTreeMap<String, Restrictions> {

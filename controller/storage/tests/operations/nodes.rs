@@ -57,8 +57,6 @@ pub struct State {
     pub fails_next_read: bool,
     /// What verifications find.
     pub damage: Option<String>,
-    /// The tasks that the nodes reject, as earlier agents do.
-    pub unknown_tasks: &'static [&'static str],
     /// The volumes that have small blocks, or whose last replacement had them.
     pub small_blocks: BTreeSet<String>,
     /// The size of each volume's last replacement.
@@ -251,11 +249,6 @@ impl Session {
     }
 
     async fn execute(&mut self, task: Value) -> Result<Value> {
-        let name = task.as_object().unwrap().keys().next().unwrap();
-        ensure!(
-            !self.nodes.state.lock().unknown_tasks.contains(&&**name),
-            "unknown variant `{name}`"
-        );
         Ok(match serde_json::from_value(task)? {
             Task::Find { volume } => json!(self.disk(|disk| disk.has(&volume))),
             Task::Measure { volume } => json!(self.read(&volume).ok().map(|data| data.len())),

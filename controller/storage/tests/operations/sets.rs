@@ -217,23 +217,6 @@ async fn replacement_has_the_size_and_the_blocks_that_its_data_had() {
 }
 
 #[tokio::test]
-async fn earlier_agent_restores_one_claim_and_rejects_a_set() {
-    let site = Site::start().await;
-    site.nodes.state.lock().unknown_tasks = &["inspect", "listPrevious", "activateAll"];
-    let application = site.application("a").await;
-    let backup = application.back_up("saved").await;
-    application.write("newer").await;
-    assert_has(&application.output("data", restore(&backup)).await, "needs a newer rkube");
-    assert_eq!(application.read().await, "a:newer a:newer");
-    application
-        .run("data", Action::Replace(Source::Backup { claim: "data".into(), id: backup.id }))
-        .await;
-    assert_eq!(application.read().await, "a:saved a:newer");
-    application.run("data", PREVIOUS).await;
-    assert_eq!(application.read().await, "a:newer a:newer");
-}
-
-#[tokio::test]
 async fn list_shows_a_lasting_problem_and_only_backups_at_the_present_destination() {
     let site = Site::start().await;
     let application = site.application("a").await;

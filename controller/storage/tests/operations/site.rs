@@ -100,7 +100,8 @@ impl Site {
     pub async fn add_node(&self, name: &str, ready: &str) {
         let free_bytes = (1_u64 << 40).to_string();
         let metadata = json!({"name": name, "labels": {NODE_LABEL: "true"}, "annotations": {LOCAL_FREE: free_bytes}});
-        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        let version = rkube_process::version::of_kubernetes(rkube_api::version::API);
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}], "nodeInfo": {"kubeletVersion": version}});
         create(self.node_objects(), json!({"metadata": metadata, "status": status})).await;
         let untainted = Patch::Merge(json!({"spec": {"taints": null}}));
         self.node_objects().patch(name, &PatchParams::default(), &untainted).await.unwrap();

@@ -24,14 +24,7 @@ pub async fn call<T: DeserializeOwned>(
     );
     let request = json!(Request { namespace: namespace.into(), claim: claim.into(), action });
     let path = format!("{PATH}{}", query(&[("request", request.to_string())]));
-    let (to, mut from) = match ctx.http().await?.upgrade(&path, PROTOCOL, PROTOCOL).await {
-        Err(error) if error.status().is_some_and(|status| matches!(status.code, 404 | 405)) => {
-            return Err(Error::msg(
-                "the server has no operations on volumes; they need a newer rkube",
-            ));
-        }
-        connection => link::open(connection?),
-    };
+    let (to, mut from) = link::open(ctx.http().await?.upgrade(&path, PROTOCOL, PROTOCOL).await?);
     if uploads {
         // The runtime would wait for a blocking task, and stdin may never end.
         let io = ctx.io.clone();
@@ -79,24 +72,6 @@ pub async fn call<T: DeserializeOwned>(
             }
             Frame::Warning(text) | Frame::Failed(text) => ctx.io.warn(&text),
         }
-    }
-}
-
-/// Like [`call`], but `None` if the server is of an earlier version, which does not know the action.
-pub async fn call_if_known<T: DeserializeOwned>(
-    ctx: &Context,
-    namespace: &str,
-    claim: &str,
-    action: Action,
-) -> Result<Option<T>> {
-    match call(ctx, namespace, claim, action).await {
-        Ok(result) => Ok(Some(result)),
-        Err(error)
-            if error.status().is_some_and(|status| status.message.contains("unknown variant")) =>
-        {
-            Ok(None)
-        }
-        Err(error) => Err(error),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Lists, restores and erases the data of deleted claims.
 
-use super::call::{call, call_if_known, perform, switch};
+use super::call::{call, perform, switch};
 use super::{claim_name, effect, get};
 use rkube_api::kinds::CLAIM;
+use rkube_api::release::Release;
 use rkube_api::terminal::escape;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result, found};
@@ -23,9 +24,10 @@ pub struct PurgeArgs {
     yes: bool,
 }
 
-/// The deleted volumes that the user may restore. A server of an earlier version has kept none.
+/// The deleted volumes that the user may restore.
 pub async fn list(ctx: &Context, namespace: &str) -> Result<Listing> {
-    Ok(call_if_known(ctx, namespace, "", Action::ListDeleted).await?.unwrap_or_default())
+    ctx.http().await?.require_release(Release::V0_4, "listing deleted volumes").await?;
+    call(ctx, namespace, "", Action::ListDeleted).await
 }
 
 pub fn warn_of_gaps(ctx: &Context, listing: &Listing) {
@@ -99,7 +101,7 @@ async fn create(ctx: &Context, DeletedData { claim, volume, .. }: &DeletedData) 
 
 pub async fn purge(ctx: &Context, namespace: &str, args: PurgeArgs) -> Result<()> {
     let within = if args.all_namespaces { "" } else { namespace };
-    let mut listing: Listing = call(ctx, within, "", Action::ListDeleted).await?;
+    let mut listing = list(ctx, within).await?;
     warn_of_gaps(ctx, &listing);
     if let Some(name) = &args.claim {
         listing.volumes.retain(|deleted| deleted.data.claim.name == *name);

@@ -1,6 +1,6 @@
 //! `volume restore`.
 
-use super::call::{call, call_if_known, perform, switch, switch_without_waiting};
+use super::call::{call, perform, switch, switch_without_waiting};
 use super::{claim_name, deleted, effect, get};
 use futures::future::join_all;
 use rkube_api::extensions::compose;
@@ -148,10 +148,8 @@ fn select_deleted(
     Ok(Some(newest.clone()))
 }
 
-/// Empty if the server is too old to list it.
 pub async fn previous_data(ctx: &Context, namespace: &str, claim: &str) -> Result<Vec<Backup>> {
-    let previous = call_if_known(ctx, namespace, claim, Action::ListPrevious).await?;
-    Ok(previous.unwrap_or_default())
+    call(ctx, namespace, claim, Action::ListPrevious).await
 }
 
 /// Previous data needs no backup location, so it is found even if the backups cannot be listed.
@@ -320,9 +318,8 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
 }
 
 async fn report_unclaimed(ctx: &Context, within: &str) -> Result<()> {
-    let unclaimed: Option<Vec<Unclaimed>> =
-        call_if_known(ctx, within, "", Action::ListUnclaimed).await?;
-    for Unclaimed { namespace, name } in unclaimed.into_iter().flatten() {
+    let unclaimed: Vec<Unclaimed> = call(ctx, within, "", Action::ListUnclaimed).await?;
+    for Unclaimed { namespace, name } in unclaimed {
         ctx.io.warn(&format!(
             "{namespace}/{name} has backups, but no claim: it was deleted, or is newer than the cluster's objects. \
              `rkubectl volume restore -n {namespace} {name}` creates and restores it"

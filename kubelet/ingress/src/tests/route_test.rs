@@ -19,7 +19,7 @@ fn app() -> RouteTest {
 async fn only_the_expected_backend_of_the_namespace_counts() {
     let harness = Harness::with(&[named("app").await], AppProtocol::Plain);
     for (namespace, test, expected) in [
-        ("shop", app(), RouteOutcome::Served { status: 200, has_extensions: true, firewall: None }),
+        ("shop", app(), RouteOutcome::Served { status: 200, firewall: None }),
         ("other", app(), RouteOutcome::Taken),
         ("shop", RouteTest { host: "other.example".into(), ..app() }, RouteOutcome::NotRouted),
         ("shop", RouteTest { ingress: "newer".into(), ..app() }, RouteOutcome::NotRouted),

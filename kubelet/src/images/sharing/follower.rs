@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Upstream's API server and older members do not let nodes read the catalog.
+/// Upstream's API server does not let nodes read the catalog.
 const FORBIDDEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
