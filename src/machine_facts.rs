@@ -72,14 +72,13 @@ fn restore_record(file: &Path) -> Result<Option<RestoreRecord>> {
     record.map(Some).with_context(|| format!("{} is invalid", file.display()))
 }
 
-/// A missing file is empty. Bytes that are not text, as in a comment in a legacy encoding, are replaced.
+/// A missing file is empty.
 fn read_or_empty(file: &Path) -> Result<String> {
     let bytes = match std::fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
         result => result.with_context(|| format!("failed to read {}", file.display()))?,
     };
-    let decoded = rkube_api::text::decode(bytes.clone());
-    Ok(decoded.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
+    rkube_api::text::decode(&bytes).with_context(|| format!("failed to read {}", file.display()))
 }
 
 #[cfg(test)]

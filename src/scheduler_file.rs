@@ -10,7 +10,7 @@ pub fn read(path: Option<&Path>) -> Result<SchedulerConfig> {
     let Some(path) = path else { return Ok(SchedulerConfig::default()) };
     let file = || format!("scheduler configuration {}", path.display());
     let bytes = rkube_process::input::read(path).with_context(file)?;
-    let text = rkube_api::text::decode(bytes).with_context(file)?;
+    let text = rkube_api::text::decode(&bytes).with_context(file)?;
     let read = configuration::read(&text).with_context(file)?;
     if !read.without_effect.is_empty() {
         let fields = read.without_effect.join(", ");

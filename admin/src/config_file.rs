@@ -40,7 +40,7 @@ pub fn expand_for(
     let Some(path) = config_path(&args) else { return Ok(args) };
     let bytes = rkube_process::input::read(cwd.join(&path))
         .with_context(|| format!("failed to read the configuration file {path}"))?;
-    let text = rkube_api::text::decode(bytes).map_err(anyhow::Error::from);
+    let text = rkube_api::text::decode(&bytes).map_err(anyhow::Error::from);
     let from_file = text
         .and_then(|text| flags(&text, is_set))
         .with_context(|| format!("invalid configuration file {path}"))?;
@@ -60,7 +60,7 @@ pub fn explain(error: &clap::Error, typed: &[OsString], expanded: &[OsString]) -
         return None;
     }
     let path = config_path(typed)?;
-    let text = rkube_api::text::decode(rkube_process::input::read(&path).ok()?).ok()?;
+    let text = rkube_api::text::decode(&rkube_process::input::read(&path).ok()?).ok()?;
     locate(error, &path, &text)
 }
 
@@ -104,7 +104,7 @@ pub fn of_service(data_dir: &Path) -> Result<serde_json::Value> {
             }
             bytes => bytes?,
         };
-        let text = rkube_api::text::decode(bytes)?;
+        let text = rkube_api::text::decode(&bytes)?;
         anyhow::Ok(yaml::parse_value(&text)?)
     };
     let mut settings = read().with_context(|| format!("failed to read {SERVICE_FILE}"))?;

@@ -236,7 +236,7 @@ impl Io {
 
 /// Reads a text file in any supported encoding.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    text::decode(input::read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+    text::decode(&input::read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
 fn sink(w: impl Write + Send + 'static) -> Sink {

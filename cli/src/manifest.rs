@@ -212,7 +212,7 @@ async fn fetched(url: &str) -> Result<(String, String)> {
 }
 
 fn decoded(source: &str, bytes: Vec<u8>) -> Result<(String, String)> {
-    match rkube_api::text::decode(bytes) {
+    match rkube_api::text::decode(&bytes) {
         Ok(text) => Ok((source.to_owned(), text)),
         Err(e) => Err(Error::msg(format!("error reading {source}: {e}"))),
     }

@@ -92,7 +92,7 @@ fn read_manifests(directory: &Path, objects: &mut Vec<Value>) {
         if path.is_dir() {
             read_manifests(&path, objects);
         } else if path.extension().is_some_and(|e| e == "yaml" || e == "yml" || e == "json") {
-            let text = text::decode(std::fs::read(&path).unwrap()).unwrap();
+            let text = text::decode(&std::fs::read(&path).unwrap()).unwrap();
             let documents = yaml::parse_documents(&text);
             for document in documents.unwrap_or_else(|error| panic!("{path:?}: {error}")) {
                 match document.value["items"].as_array() {

@@ -34,7 +34,7 @@ pub async fn read_from(member: &Machine) -> Result<Option<String>> {
     let encoded = member.ssh.run(&format!("base64 {}", words([file]))).await?;
     let invalid = || member.ssh.error(&format!("{file} is not a text file"));
     let bytes = super::site::from_base64(&encoded).ok_or_else(invalid)?;
-    let text = rkube_api::text::decode(bytes).map_err(|_| invalid())?;
+    let text = rkube_api::text::decode(&bytes).map_err(|_| invalid())?;
     Ok(Some(passphrase_in(&text).into()))
 }
 

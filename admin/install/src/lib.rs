@@ -241,7 +241,7 @@ impl Service {
         let service = match std::fs::read(CONFIG_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => parse(role, INITIAL_CONFIG, flags),
             file => {
-                let read = || parse(role, &rkube_api::text::decode(file?)?, flags);
+                let read = || parse(role, &rkube_api::text::decode(&file?)?, flags);
                 let headline = |error: &Error| error.to_string().lines().next().map(String::from);
                 read().map_err(|error| match parse(role, "", flags) {
                     // The flags cause the same error without the file.

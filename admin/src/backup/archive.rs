@@ -64,7 +64,7 @@ pub struct Passphrase {
 impl Passphrase {
     /// Reads the first line of a file in any supported text encoding.
     pub fn read(file: &Path) -> Result<Self> {
-        let read = || Self::new(&rkube_api::text::decode(rkube_process::input::read(file)?)?);
+        let read = || Self::new(&rkube_api::text::decode(&rkube_process::input::read(file)?)?);
         read().with_context(|| format!("failed to load the passphrase from {}", file.display()))
     }
 

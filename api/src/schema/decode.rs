@@ -166,7 +166,7 @@ pub fn decode_yaml(
     }
     let wrong =
         |why: String| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {why}"));
-    let text = crate::text::decode(body.to_vec()).map_err(|e| wrong(e.to_string()))?;
+    let text = crate::text::decode(body).map_err(|e| wrong(e.to_string()))?;
     let (value, twice) = crate::yaml::parse_last(&text)
         .map_err(|e| wrong(format!("line {}: {}", e.line, e.message)))?;
     let twice = crate::yaml::unmarshal_errors(&twice).into_iter().collect();

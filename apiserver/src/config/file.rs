@@ -28,7 +28,7 @@ pub fn read<T>(
 /// Reads a text file, decoding byte order marks and UTF-16.
 pub fn text(path: &Path) -> Result<String> {
     let bytes = rkube_process::input::read(path)?;
-    Ok(rkube_api::text::decode(bytes)?)
+    Ok(rkube_api::text::decode(&bytes)?)
 }
 
 /// Parses YAML or JSON of the given kind. The kind is checked first, because for a wrong file that error is clearer

@@ -101,7 +101,7 @@ fn read_config(schema: &Schema, body: &Bytes) -> Result<Patch, ApiError> {
         return Ok(Patch::Apply { config, duplicates: None });
     }
     let wrong = |why| ApiError::bad_request(format!("error decoding YAML: {why}"));
-    let text = rkube_api::text::decode(body.to_vec()).map_err(|e| wrong(e.to_string()))?;
+    let text = rkube_api::text::decode(body).map_err(|e| wrong(e.to_string()))?;
     let (config, duplicates) = yaml::parse_last(&text).map_err(|e| {
         wrong(format!("error converting YAML to JSON: yaml: line {}: {}", e.line, e.message))
     })?;

@@ -2,6 +2,7 @@
 
 use parse_dockerfile as parser;
 use parse_dockerfile::{HealthcheckArguments, JsonOrStringArray, UnescapedString};
+use rkube_api::text::{self, NotText};
 
 use crate::Error;
 use crate::expand::UNKNOWN;
@@ -76,16 +77,12 @@ enum Parsed {
     Other(Kind),
 }
 
-/// Decodes a file in any Unicode encoding.
+/// Decodes a file. The text has no [`crate::expand::UNKNOWN`], which is the null character.
 pub(crate) fn decode(name: &str, bytes: Vec<u8>) -> Result<String, Error> {
     if bytes.len() > MAX_DOCKERFILE_BYTES {
         return Err(Error::in_file(name, format!("the file exceeds {MAX_DOCKERFILE_BYTES} bytes")));
     }
-    let text = rkube_api::text::decode(bytes).map_err(|e| Error::at(name, e.line, e.why))?;
-    match text.lines().position(|line| line.contains(UNKNOWN)) {
-        Some(index) => Err(Error::at(name, index + 1, "this is a binary file, not text")),
-        None => Ok(text),
-    }
+    text::decode(&bytes).map_err(|e| Error::at(name, e.line, NotText::CAUSE))
 }
 
 impl Dockerfile {

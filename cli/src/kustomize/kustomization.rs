@@ -73,7 +73,7 @@ impl Kustomization {
 
     /// Reads a referenced file as text.
     pub fn read_text(&self, name: &str) -> Result<String> {
-        rkube_api::text::decode(self.read(name)?).map_err(|e| format!("{name}: {e}"))
+        rkube_api::text::decode(&self.read(name)?).map_err(|e| format!("{name}: {e}"))
     }
 
     /// Parses the objects in a referenced file.

@@ -3,6 +3,7 @@
 use crate::error::{Error, Location};
 use crate::files::Files;
 use rkube_api::terminal::escape;
+use rkube_api::text::{self, NotText};
 use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
@@ -75,13 +76,13 @@ impl<'a> Context<'a> {
         Location { file: path.to_string_lossy().into(), line: 1 }
     }
 
-    /// Reads a file in any Unicode encoding.
+    /// Reads a text file.
     pub fn read(&mut self, path: &Path) -> Result<String, Error> {
         let bytes = self.read_bytes(path)?;
-        rkube_api::text::decode(bytes).map_err(|e| self.start_of(path).on_line(e.line).error(e.why))
+        text::decode(&bytes).map_err(|e| self.start_of(path).on_line(e.line).error(NotText::CAUSE))
     }
 
-    pub fn read_bytes(&mut self, path: &Path) -> Result<Vec<u8>, Error> {
+    fn read_bytes(&mut self, path: &Path) -> Result<Vec<u8>, Error> {
         let start = self.start_of(path);
         let bytes = self.files.read(path);
         let bytes = bytes.map_err(|e| Error::new(format!("cannot read {}: {e}", start.file)))?;

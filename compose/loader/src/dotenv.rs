@@ -9,10 +9,6 @@ use crate::interpolate::{self, Lookup};
 use crate::tree::{Map, Node};
 use std::path::{Path, PathBuf};
 
-/// Stands for bytes that are not UTF-8. It is a noncharacter, which text does not contain.
-const UNDECODED: &str = "\u{fdd0}";
-const NOT_UTF_8: &str = "not UTF-8, probably saved as Windows-1252 or ANSI: save it as UTF-8";
-
 /// Adds the variables of some files to an environment. Existing variables win, and then later files.
 pub fn extend(
     context: &mut Context,
@@ -80,20 +76,8 @@ pub fn read_raw(
     Ok(())
 }
 
-/// Reads a file in which a comment may have a legacy encoding. Such bytes become [`UNDECODED`].
 fn read_text(context: &mut Context, path: &Path) -> Result<String, Error> {
-    let bytes = context.read_bytes(path)?;
-    let text = rkube_api::text::decode(bytes.clone()).or_else(|error| {
-        if bytes.contains(&0) {
-            Err(context.start_of(path).on_line(error.line).error(error.why))
-        } else {
-            let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-            let parts = bytes.utf8_chunks().flat_map(|chunk| {
-                [chunk.valid(), if chunk.invalid().is_empty() { "" } else { UNDECODED }]
-            });
-            Ok(parts.collect())
-        }
-    })?;
+    let text = context.read(path)?;
     // In a file with other line ends, a CR is part of a value.
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
@@ -105,9 +89,6 @@ fn define(
     value: String,
     at: &Location,
 ) -> Result<(), Error> {
-    if name.contains(UNDECODED) || value.contains(UNDECODED) {
-        return Err(at.error(NOT_UTF_8));
-    }
     let value = Node::new(value, at);
     context.charge(value.size()).map_err(|error| error.or_at(at))?;
     if name.is_empty() {
@@ -137,7 +118,6 @@ fn statement<'t>(
     let name = name.trim();
     match name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
         Some(' ' | '\t') => return Err(at.error("a variable name cannot contain a space")),
-        Some(_) if name.contains(UNDECODED) => return Err(at.error(NOT_UTF_8)),
         Some(c) => return Err(at.error(format!("unexpected character {c:?} in a variable name"))),
         None => {}
     }

@@ -37,7 +37,7 @@ impl Entry {
     /// Reads a file in any Unicode encoding, or lists a directory.
     pub fn read(files: &dyn Files, path: &Path) -> Self {
         if files.is_file(path) {
-            return match files.read(path).map(rkube_api::text::decode) {
+            return match files.read(path).map(|bytes| rkube_api::text::decode(&bytes)) {
                 Ok(Ok(text)) => Entry::File(text),
                 Ok(Err(error)) => Entry::Unreadable(format!("line {}: {}", error.line, error.why)),
                 Err(error) => Entry::Unreadable(error.to_string()),

@@ -157,7 +157,7 @@ fn options(ctx: &Context, args: &BuildArgs) -> Result<BuildOptions> {
         Some(path) if !is_stdin(path) => DockerfileSource::Path(path.clone()),
         None if !is_stdin(&args.directory) => DockerfileSource::Default,
         _ => {
-            let text = rkube_api::text::decode(ctx.io.read_stdin()?);
+            let text = rkube_api::text::decode(&ctx.io.read_stdin()?);
             let text = text.map_err(|e| Error::msg(format!("stdin must be a Dockerfile: {e}")))?;
             DockerfileSource::Inline { name: "stdin".into(), text }
         }

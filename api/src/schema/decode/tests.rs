@@ -152,7 +152,8 @@ fn decodes_yaml_and_rejects_alias_bombs() {
     let yaml = "kind: ConfigMap\napiVersion: v1\nmetadata: {name: a}\ndata:\n  k: |\n    text\n";
     let got = decode_yaml(schema, id, yaml.as_bytes(), FieldValidation::Strict).unwrap();
     assert_eq!(got.value["data"]["k"], "text\n");
-    let wide: Vec<u8> = yaml.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wide: Vec<u8> =
+        format!("\u{feff}{yaml}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(decode_yaml(schema, id, &wide, FieldValidation::Strict).unwrap().value, got.value);
     let mut bomb = String::from("a0: &a0 [x,x,x,x,x,x,x,x,x]\n");
     for i in 1..12 {

@@ -134,7 +134,7 @@ fn key_error(file: &Path, reason: &str) -> StoreError {
 
 /// Parses a key file into the current key and the previous one, if any.
 fn parse(text: &[u8]) -> Option<([u8; KEY_BYTES], Option<[u8; KEY_BYTES]>)> {
-    let text = rkube_api::text::decode(text.to_vec()).ok()?;
+    let text = rkube_api::text::decode(text).ok()?;
     match text.split_whitespace().map(parse_key).collect::<Option<Vec<_>>>()?[..] {
         [key] => Some((key, None)),
         [key, former] => Some((key, Some(former))),

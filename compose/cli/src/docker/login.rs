@@ -67,7 +67,7 @@ fn password(ctx: &Context, args: &LoginArgs) -> Result<String> {
     if !args.password_stdin {
         return password::prompt(&ctx.io, "Password: ")?.ok_or_else(needs_terminal);
     }
-    let text = rkube_api::text::decode(ctx.io.read_stdin()?);
+    let text = rkube_api::text::decode(&ctx.io.read_stdin()?);
     let text = text.map_err(|error| Error::msg(format!("failed to read the password: {error}")))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }

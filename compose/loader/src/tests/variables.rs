@@ -103,7 +103,7 @@ fn files_saved_on_windows_give_the_same_model() {
 }
 
 #[test]
-fn only_comments_of_an_env_file_may_have_a_legacy_encoding() {
+fn env_file_in_another_encoding_is_rejected() {
     let with = |variables: &[u8]| {
         let files = [
             ("/app/compose.yaml", web("env_file: vars").into_bytes()),
@@ -111,10 +111,10 @@ fn only_comments_of_an_env_file_may_have_a_legacy_encoding() {
         ];
         load(&options(&[]), &Memory::new(files.map(|(path, bytes)| (path.to_owned(), bytes))))
     };
-    let project = with(b"# Passw\xf6rter\nA=\xc3\xb6 # \xf6\n").unwrap();
+    let project = with(b"A=\xc3\xb6\n").unwrap();
     assert_eq!(project.model["services"]["web"]["environment"]["A"], "ö");
-    for variables in [b"\nA=\xf6", b"\n\xf6=A"] {
+    for variables in [b"\nA=\xf6", b"\n\xf6=A", b"\n# \xf6"] {
         let error = with(variables).unwrap_err().to_string();
-        assert!(error.contains("vars:2: not UTF-8"), "{error}");
+        assert!(error.contains("vars:2: not text in UTF-8"), "{error}");
     }
 }

@@ -311,7 +311,7 @@ async fn apply(console: &Console, subject: &Subject, draft: &Draft, review: Rc<R
 
 fn decode(base64: &str) -> Result<String, String> {
     let bytes = BASE64_STANDARD.decode(base64).map_err(|error| error.to_string())?;
-    let text = rkube_api::text::decode(bytes).map_err(|error| error.to_string())?;
+    let text = rkube_api::text::decode(&bytes).map_err(|error| error.to_string())?;
     Ok(text.replace("\r\n", "\n"))
 }
 

@@ -182,7 +182,7 @@ fn files(source: &str) -> Result<Vec<(String, Vec<u8>)>> {
 }
 
 fn env_file(path: &str) -> Result<Vec<(String, Vec<u8>)>> {
-    let text = rkube_api::text::decode(read_bytes(Path::new(path))?)
+    let text = rkube_api::text::decode(&read_bytes(Path::new(path))?)
         .map_err(|e| Error::msg(format!("env file {path}: {e}")))?;
     let lines = text.lines().map(str::trim_start).filter(|l| !l.is_empty() && !l.starts_with('#'));
     lines
