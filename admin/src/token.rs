@@ -99,14 +99,11 @@ fn table(tokens: &[Secret], now: Timestamp) -> String {
         };
         // The server applies the same default.
         let role = if entry("role") == "any" { "any" } else { "node" };
-        [entry("token-id"), role.into(), entry("node-name"), left, end, entry("description")]
-            .map(|text| if text.is_empty() { "-".into() } else { one_line(&text) })
+        [entry("token-id"), role.into(), entry("node-name"), left, end, entry("description")].map(
+            |text| if text.is_empty() { "-".into() } else { rkube_api::terminal::printable(&text) },
+        )
     }));
     member::columns(&rows)
-}
-
-fn one_line(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 async fn delete(args: &TokenDeleteArgs) -> Result<()> {

@@ -33,6 +33,8 @@ pub mod registry;
 pub mod release;
 pub mod schema;
 pub mod selector;
+pub mod shell;
+pub mod size;
 pub mod sysctl;
 pub mod terminal;
 pub mod text;

@@ -22,6 +22,11 @@ pub fn escape(text: &str) -> String {
     replace(text, &[], |c| c.escape_default().collect())
 }
 
+/// Joins the lines of a message or a cell with spaces, and escapes the rest.
+pub fn printable(text: &str) -> String {
+    escape(&text.replace(['\n', '\r', '\t'], " "))
+}
+
 /// Escapes a text except for its line feeds and tabs.
 pub fn escape_lines(text: &str) -> String {
     replace(text, &['\n', '\t'], |c| c.escape_default().collect())
@@ -41,6 +46,7 @@ mod tests {
     #[test]
     fn controls_are_escaped_and_other_text_is_kept() {
         assert_eq!(escape(HOSTILE), r"a\u{1b}]0;T\u{7}\r\u{9b}\u{202e}\tü\n");
+        assert_eq!(printable(HOSTILE), r"a\u{1b}]0;T\u{7} \u{9b}\u{202e} ü ");
         assert_eq!(escape_lines(HOSTILE), "a\\u{1b}]0;T\\u{7}\\r\\u{9b}\\u{202e}\tü\n");
     }
 

@@ -76,6 +76,6 @@ impl fmt::Display for Command {
             words.extend(["-n", &self.namespace]);
         }
         words.extend(self.arguments.iter().map(String::as_str));
-        f.write_str(&Vec::from_iter(words.into_iter().map(rkube_why::remedy::quote)).join(" "))
+        f.write_str(&Vec::from_iter(words.into_iter().map(rkube_api::shell::quote)).join(" "))
     }
 }

@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, Read};
 use crate::object::ObjectRef;
 use rkube_api::kinds::Kind;
 use rkube_api::object::{controller, list, name, namespace, text};
+use rkube_api::shell::quote;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -118,16 +119,6 @@ fn fill<'v>(word: &str, values: &mut impl Iterator<Item = &'v str>) -> String {
         filled.extend([values.next().unwrap_or_default(), part]);
     }
     if filled.starts_with('-') && !word.starts_with('-') { "NAME".into() } else { quote(&filled) }
-}
-
-/// Quotes a word for a POSIX shell.
-pub fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+%".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.into()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 /// The object that the user edits in order to change a pod: its topmost built-in controller, or the pod itself.

@@ -164,16 +164,16 @@ impl Page<'_> {
     }
 
     fn line(&mut self, depth: usize, text: &str) {
-        self.text.push_str(&format!("{}{}\n", "  ".repeat(depth), printable(text)));
+        self.text.push_str(&format!("{}{}\n", "  ".repeat(depth), short_line(text)));
     }
 }
 
 /// Untrusted text as one line of bounded length, with its control characters escaped.
-pub fn printable(text: &str) -> String {
-    let text = text.trim_end().replace(['\n', '\t'], " ");
+pub fn short_line(text: &str) -> String {
+    let text = text.trim_end();
     match text.char_indices().nth(MAX_LINE_CHARS) {
-        Some((end, _)) => escape(&text[..end]) + "...",
-        None => escape(&text),
+        Some((end, _)) => terminal::printable(&text[..end]) + "...",
+        None => terminal::printable(text),
     }
 }
 

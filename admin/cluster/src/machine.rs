@@ -3,8 +3,8 @@
 use super::facts::{self, PACKAGE_DIR};
 use super::ssh::{Login, Ssh};
 use rkube_api::authority::ca_hashes;
+use rkube_api::shell::quote;
 use rkube_cli::error::{Error, Result};
-use rkube_why::remedy::quote;
 use rkube_wire::backups::RESTORE_RECORD;
 use rkube_wire::machine::{Facts, RestoreRecord, Role};
 use serde::de::DeserializeOwned;

@@ -69,9 +69,7 @@ impl Welcome {
 
 /// Quotes a path as one shell word.
 pub fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%=,".contains(c);
-    if text.chars().all(plain) { text } else { format!("'{}'", text.replace('\'', "'\\''")) }
+    rkube_api::shell::quote(&path.to_string_lossy())
 }
 
 #[cfg(test)]

@@ -38,7 +38,6 @@ pub use error::Error;
 pub use filter::ContextFilter;
 pub use image::{Config, Empty, Healthcheck, History, Image};
 pub use limits::MAX_CONFIG_BYTES;
-pub use mount::parse_size;
 pub use options::{NamedContext, Options, Platform};
 pub use plan::{
     Copy, CopySource, ImageName, Mkdir, Mount, Network, Operation, Plan, Root, Run, Sharing, Stage,

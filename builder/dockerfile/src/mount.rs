@@ -1,5 +1,6 @@
 //! Plans `RUN --mount`.
 
+use rkube_api::size;
 use std::collections::BTreeMap;
 
 use crate::flags::boolean;
@@ -117,7 +118,11 @@ pub(crate) fn plan(
             Some(Mount::Cache { target, id, sharing, read_only, from, source, mode, uid, gid })
         }
         "tmpfs" => {
-            let size = fields.text("size").map(|text| parse_size(&text)).transpose()?;
+            let size = fields
+                .text("size")
+                .map(|text| size::parse(&text))
+                .transpose()
+                .map_err(|error| error.to_string())?;
             Some(Mount::Tmpfs { target: target()?, size: size.filter(|size| *size > 0) })
         }
         "secret" => secret(state, &mut fields, written_target.is_some().then(target).transpose()?)?,
@@ -159,20 +164,5 @@ fn secret(
             Err(format!("the secret {id:?} is required: pass --secret id={id},src=FILE"))
         }
         (false, false) => Ok(None),
-    }
-}
-
-/// Parses a size such as `64m` or `1.5GB`, in powers of 1024.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    let lowercase = text.to_ascii_lowercase();
-    let (number, unit) =
-        lowercase.split_at(lowercase.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit = unit.trim_end_matches('b').trim_end_matches('i');
-    let power = ["", "k", "m", "g", "t"].iter().zip(0..).find(|(known, _)| **known == unit);
-    match (number.trim().parse::<f64>(), power) {
-        (Ok(number), Some((_, power))) if number >= 0.0 => {
-            Ok((number * 1024_f64.powi(power)) as u64)
-        }
-        _ => Err(format!("invalid size {text:?}")),
     }
 }

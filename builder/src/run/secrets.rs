@@ -70,8 +70,8 @@ impl Secrets {
             !value.contains(&0),
             "the secret {id:?} has a null byte, so it cannot be a variable"
         );
-        let quoted = Vec::from_iter(value.split(|byte| *byte == b'\'')).join(&b"'\\''"[..]);
-        Ok([format!("export {name}='").as_bytes(), &quoted, b"'\n"].concat())
+        Ok([format!("export {name}=").as_bytes(), &rkube_api::shell::quote_bytes(value), b"\n"]
+            .concat())
     }
 }
 

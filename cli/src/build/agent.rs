@@ -1,6 +1,5 @@
 //! Requests to the builder in a node's agent, through the API server. Their bodies are never logged.
 
-use super::display::printable;
 use crate::build_pod::Placement;
 use crate::client::{Http, JSON};
 use crate::context::Context;
@@ -12,6 +11,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use kube::client::Body;
+use rkube_api::terminal::printable;
 use rkube_dockerfile::protocol::{Built, CacheUsage, Event, MAX_REQUEST_BYTES};
 use std::fmt::Display;
 use tokio_util::codec::{FramedRead, LinesCodec};

@@ -51,7 +51,7 @@ impl Display {
         };
         let prefix = match options.prefix.as_str() {
             "" => String::new(),
-            name => format!("{} | ", printable(name)),
+            name => format!("{} | ", without_styles(name)),
         };
         Display { io: io.clone(), mode, prefix, started: Instant::now(), running: BTreeMap::new() }
     }
@@ -59,12 +59,12 @@ impl Display {
     /// Prints a permanent line.
     pub fn note(&self, line: &str) {
         if self.mode != Progress::Quiet {
-            self.io.note(format!("{}{}", self.prefix, printable(line)));
+            self.io.note(format!("{}{}", self.prefix, without_styles(line)));
         }
     }
 
     pub fn warn(&self, message: &str) {
-        self.io.warn(&format!("{}{}", self.prefix, printable(message)));
+        self.io.warn(&format!("{}{}", self.prefix, without_styles(message)));
     }
 
     pub fn start(&mut self, number: u32, name: &str) {
@@ -73,13 +73,13 @@ impl Display {
         }
         self.running.insert(
             number,
-            Step { name: printable(name), started: Instant::now(), output: VecDeque::new() },
+            Step { name: without_styles(name), started: Instant::now(), output: VecDeque::new() },
         );
     }
 
     pub fn output(&mut self, number: u32, line: &str) {
         // A progress bar redraws its line after a carriage return.
-        let line = printable(line.trim_end().rsplit('\r').next().unwrap_or_default());
+        let line = without_styles(line.trim_end().rsplit('\r').next().unwrap_or_default());
         if self.mode == Progress::Plain {
             self.note(&format!("#{number} {line}"));
         }
@@ -164,7 +164,7 @@ impl Display {
     /// The error for a failed build, with the instruction and the last output of the step.
     pub fn failure(&mut self, step: Option<u32>, message: &str, dockerfile: &Dockerfile) -> Error {
         let place = message.strip_prefix(dockerfile.name()).and_then(|rest| rest.split(':').nth(1));
-        let lines = Vec::from_iter(message.lines().map(printable));
+        let lines = Vec::from_iter(message.lines().map(without_styles));
         let mut text = lines.join("\n")
             + &excerpt(dockerfile.text(), place.and_then(|line| line.parse().ok()));
         let step = step.and_then(|number| self.running.remove(&number));
@@ -188,7 +188,7 @@ pub fn excerpt(text: &str, line: Option<usize>) -> String {
     let Some(first) = line else { return String::new() };
     let mut quoted = String::from("\n");
     for (line, number) in text.lines().zip(1..).skip(first.saturating_sub(1)).take(EXCERPT_LINES) {
-        let shown = rkube_api::text::abbreviate(printable(line));
+        let shown = rkube_api::text::abbreviate(without_styles(line));
         quoted.push_str(&format!("\n{number:>5} | {shown}"));
         if !line.trim_end().ends_with('\\') && !line.trim_start().starts_with('#') {
             break;
@@ -197,8 +197,8 @@ pub fn excerpt(text: &str, line: Option<usize>) -> String {
     quoted
 }
 
-/// Removes color codes and other control characters, so that text cannot move the cursor.
-pub fn printable(text: &str) -> String {
+/// Removes the color codes and cursor movements of a build's output, and indents with spaces.
+fn without_styles(text: &str) -> String {
     let mut output = String::with_capacity(text.len());
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
@@ -207,12 +207,11 @@ pub fn printable(text: &str) -> String {
                 characters.find(|c| ('@'..='~').contains(c));
             }
             '\t' => output.push_str("    "),
-            '\n' => output.push(' '),
-            _ if character.is_control() => {}
+            '\x07' | '\x08' | '\r' => {}
             _ => output.push(character),
         }
     }
-    output
+    rkube_api::terminal::printable(&output)
 }
 
 fn seconds(since: Instant) -> String {

@@ -2,6 +2,7 @@
 
 use super::tabwriter::{TABLE, align_remembering};
 use crate::discovery::ApiResource;
+use rkube_api::terminal::printable;
 use serde_json::{Value, json};
 
 /// Which columns of a table to show.
@@ -134,26 +135,11 @@ fn cell_text(cell: &Value) -> String {
     match cell {
         Value::Null => String::new(),
         Value::String(s) => match s.find(['\n', '\r', '\u{c}']) {
-            Some(at) => format!("{}...", escape(&s[..at])),
-            None => escape(s),
+            Some(at) => format!("{}...", printable(&s[..at])),
+            None => printable(s),
         },
         other => other.to_string(),
     }
-}
-
-/// Escapes control characters, so that object data cannot control the terminal.
-fn escape(text: &str) -> String {
-    if !text.contains(|c: char| c.is_control()) {
-        return text.to_owned();
-    }
-    text.chars().fold(String::new(), |mut out, c| {
-        match c {
-            '\t' => out.push(' '),
-            c if c.is_control() => out.push_str(&format!("\\x{:02x}", c as u32)),
-            c => out.push(c),
-        }
-        out
-    })
 }
 
 /// Formats labels as `a=b,c=d`, or `<none>`.

@@ -4,10 +4,11 @@
 //! under its name.
 
 use crate::readable::Search;
-use crate::session::{Session, label, printable};
+use crate::session::{Session, label};
 use crate::volume_names::likely_namespaces;
 use rkube_api::kinds;
 use rkube_api::object::{name, namespace, text};
+use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{Model, names};
 use rkube_why::remedy::command;

@@ -2,10 +2,11 @@
 //! would vanish with the Ingress.
 
 use super::rollout::decide::counterpart;
-use super::session::{FIELD_MANAGER, Session, printable};
+use super::session::{FIELD_MANAGER, Session};
 use rkube_api::ingress::{Annotations, is_proxy_setting};
 use rkube_api::kinds;
 use rkube_api::object::{fields, find_annotation, list, name};
+use rkube_api::terminal::printable;
 use rkube_compose_planner::labels;
 use rkube_why::remedy::command;
 use serde_json::{Map, Value, json};

@@ -3,13 +3,14 @@
 use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
-use super::session::{Session, label, printable, typed};
+use super::session::{Session, label, typed};
 use super::state::{Container, OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::balancer::{self, PORT_TAKEN};
 use rkube_api::extensions::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::kinds;
 use rkube_api::object::{condition, find_annotation, list, name, text};
+use rkube_api::terminal::printable;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::model::Protocol;

@@ -1,10 +1,10 @@
 //! Services with a schedule. Their CronJob changes in place, so an update neither interrupts a run nor skips one.
 
-use super::session::printable;
 use super::state::Snapshot;
 use jiff::Timestamp;
 use rkube_api::cron::{Schedule, time_zone};
 use rkube_api::object::{condition, controller, text, uid};
+use rkube_api::terminal::printable;
 use serde_json::Value;
 
 /// When a CronJob runs next, such as `Scheduled for 2027-01-05 03:00 CET`.

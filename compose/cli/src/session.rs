@@ -4,6 +4,7 @@ use super::args::{Ansi, ProjectFlags};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{find_annotation, name, text, uid};
+use rkube_api::terminal::printable;
 use rkube_cli::build::Progress;
 use rkube_cli::client::{Http, PatchType, escape};
 use rkube_cli::context::Context;
@@ -173,9 +174,4 @@ impl<'a> Session<'a> {
     pub fn uses_color(&self) -> bool {
         self.flags.ansi == Ansi::Always || (self.flags.ansi == Ansi::Auto && self.ctx.io.color)
     }
-}
-
-/// Replaces the control characters, which a terminal would interpret, in text from the cluster.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }

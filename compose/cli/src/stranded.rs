@@ -13,9 +13,9 @@
 //! - A pod that its node last reported at rest has not started since.
 //! - Volumes of other types hold no data that a successor would use. They are not examined.
 
-use super::session::printable;
 use super::state::{OwnedWorkload, Snapshot, is_at_rest, is_scheduled};
 use rkube_api::object::{is_terminating, list, name, namespace, text, uid};
+use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result};
 use rkube_why::remedy::command;
 use serde_json::Value;

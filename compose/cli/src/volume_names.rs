@@ -3,10 +3,11 @@
 
 use crate::docker::PROJECT as DOCKER_PROJECT;
 use crate::readable::Search;
-use crate::session::{Session, label, printable};
+use crate::session::{Session, label};
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, is_terminating, name, namespace};
+use rkube_api::terminal::printable;
 use rkube_cli::error::Result;
 use rkube_compose_planner::{labels, names};
 use serde_json::Value;

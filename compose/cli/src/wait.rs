@@ -1,12 +1,13 @@
 //! Waits for a service to reach a state, and explains a failure.
 
 use super::conditions::{Goal, Obstacle, obstacle};
-use super::session::{Session, kind_of, printable};
+use super::session::{Session, kind_of};
 use super::state::OwnedWorkload;
 use super::tracker::Tracker;
 use http::Method;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{condition, uid};
+use rkube_api::terminal::printable;
 use rkube_cli::client::{JSON, query};
 use rkube_cli::error::{Error, Result};
 use std::time::Duration;

@@ -61,23 +61,12 @@ pub fn float(node: &Node) -> Result<f64, Error> {
     number.ok_or_else(|| node.error(format!("invalid number {text:?}")))
 }
 
-/// Parses a size such as `512m` or `1.5 GiB` into bytes. All units are powers of 1024.
+/// Parses a size such as `512m` into bytes.
 pub fn bytes(node: &Node) -> Result<i64, Error> {
     let Some(text) = node.as_str() else { return integer(node) };
-    let with_unit = || {
-        let lowercase = text.to_ascii_lowercase();
-        let number = lowercase.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let power = match &lowercase.as_bytes()[number.len()..] {
-            [] | [b'b'] => 0,
-            [unit] | [unit, b'b'] | [unit, b'i', b'b'] => 1 + "kmgtp".find(char::from(*unit))?,
-            _ => return None,
-        };
-        let number: f64 = number.strip_suffix(' ').unwrap_or(number).parse().ok()?;
-        let size = number * (1_u64 << (10 * power)) as f64;
-        (0.0..i64::MAX as f64).contains(&size).then_some(size as i64)
-    };
-    let size = text.parse().ok().or_else(with_unit);
-    size.ok_or_else(|| node.error(format!("invalid size {text:?}; examples are 512m and 2g")))
+    // A plain integer may be negative, which means "unlimited".
+    let size = text.parse().or_else(|_| rkube_api::size::parse(text).map(u64::cast_signed));
+    size.map_err(|error| node.error(error.to_string()))
 }
 
 /// Parses a duration into nanoseconds. The units are Go's, and also `d` and `w`.

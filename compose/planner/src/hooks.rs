@@ -9,6 +9,7 @@ use crate::pod::Pod;
 use crate::report::Key;
 use crate::storage::Mounts;
 use crate::{names, security};
+use rkube_api::shell::quote_always;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -85,16 +86,17 @@ fn check_hook(service: &Service, hook: &Hook, key: &Key) {
 
 /// Adds the file `name` to `files` if the hook has variables.
 fn script(hook: &Hook, name: &str, files: &mut BTreeMap<String, String>) -> String {
-    let quoted = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
     let mut steps =
-        Vec::from_iter(hook.working_dir.iter().map(|path| format!("cd {}", quoted(path))));
+        Vec::from_iter(hook.working_dir.iter().map(|path| format!("cd {}", quote_always(path))));
     let exports = String::from_iter(hook.environment.iter().filter_map(|(name, value)| {
-        Some(format!("export {}\n", quoted(&format!("{name}={}", value.as_ref()?))))
+        Some(format!("export {}\n", quote_always(&format!("{name}={}", value.as_ref()?))))
     }));
     if !exports.is_empty() {
         files.insert(name.into(), exports);
         steps.push(format!(". {VARIABLES_DIRECTORY}/{name}"));
     }
-    steps.push(Vec::from_iter(hook.command.iter().flatten().map(quoted)).join(" "));
+    steps.push(
+        Vec::from_iter(hook.command.iter().flatten().map(|word| quote_always(word))).join(" "),
+    );
     format!("({})", steps.join(" && "))
 }

@@ -28,7 +28,7 @@ pub const ANY_NODE: &str = "compose.rkube.dev/any-node";
 pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
 
 /// On pods that must run on one node because of their volumes, if the volumes do not hold them there.
-pub(crate) const VOLUME_GROUP: &str = "compose.rkube.dev/volume-group";
+pub(crate) const COLOCATED_PODS: &str = "compose.rkube.dev/volume-group";
 /// An annotation of a claim: which of `class` and `size` its volume's `x-rkube` determines.
 pub const REQUESTED: &str = "compose.rkube.dev/requested";
 

@@ -191,8 +191,8 @@ impl Planner<'_> {
         let leader = if may_move { group.claims.keys().next() } else { None };
         let together = leader.map(|claim| {
             let value = names::label_value(claim);
-            pod.metadata.labels.insert(labels::VOLUME_GROUP.into(), value.clone());
-            let selector = json!({"matchLabels": {labels::VOLUME_GROUP: value}});
+            pod.metadata.labels.insert(labels::COLOCATED_PODS.into(), value.clone());
+            let selector = json!({"matchLabels": {labels::COLOCATED_PODS: value}});
             required(json!([{"labelSelector": selector, "topologyKey": NODE_LABEL}]))
         });
         let mut expressions = constraints::expressions(members);

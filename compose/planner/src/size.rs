@@ -1,14 +1,7 @@
-//! Sizes in the notation of Docker and of Kubernetes.
+//! The size of a claim, in the notation of Docker or of Kubernetes.
 
 use rkube_api::quantity::{Quantity, canonical};
-
-pub fn parse_size(text: &str) -> Option<i64> {
-    let (digits, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let power =
-        ["", "k", "m", "g", "t"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
-    digits.parse::<i64>().ok()?.checked_mul(1 << (10 * power))
-}
+use rkube_api::size;
 
 /// The quantity for `x-rkube.size`, which is either one itself, or a size as elsewhere in a Compose file.
 pub fn claim_size(text: &str) -> Option<String> {
@@ -16,8 +9,10 @@ pub fn claim_size(text: &str) -> Option<String> {
     if Quantity::parse(text).is_ok_and(|size| size.value() >= MIN_BYTES) {
         return Some(text.into());
     }
-    let short = text.trim_end_matches(['b', 'B']).trim_end_matches('i');
-    let bytes = parse_size(short).filter(|bytes| *bytes >= MIN_BYTES)?;
+    let bytes = size::parse(text).ok()?.cast_signed();
+    if bytes < MIN_BYTES {
+        return None;
+    }
     canonical(&format!("{}Ki", bytes >> 10)).ok()
 }
 
@@ -30,6 +25,7 @@ mod tests {
         for size in ["2Gi", "2g", "2gb", "2GB", "2GiB", "2048m"] {
             assert_eq!(claim_size(size).as_deref(), Some("2Gi"), "{size}");
         }
+        assert_eq!(claim_size("1.5g").as_deref(), Some("1536Mi"));
         assert_eq!(claim_size("2G").as_deref(), Some("2G"));
         for size in ["", "5", "9k", "large"] {
             assert_eq!(claim_size(size), None, "{size}");

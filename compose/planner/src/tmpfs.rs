@@ -4,7 +4,6 @@ use crate::model::TmpfsOptions;
 use crate::mounts::{Resolved, Source};
 use crate::object::{bytes, compact};
 use crate::report::Key;
-use crate::size::parse_size;
 use rkube_api::extensions::docker::{MAX_ID, MAX_MODE, Tmpfs};
 use serde_json::{Value, json};
 
@@ -64,7 +63,7 @@ pub(crate) fn of_text(options: &str, key: &Key) -> Resolved {
             "uid" => tmpfs.uid = number(10, MAX_ID, "a number"),
             "gid" => tmpfs.gid = number(10, MAX_ID, "a number"),
             "size" => {
-                size = parse_size(text);
+                size = rkube_api::size::parse(text).ok().map(u64::cast_signed);
                 if size.is_none() {
                     key.reject(format!(
                         "invalid size {text:?}; expected a number with `k`, `m` or `g`"

@@ -6,7 +6,7 @@ use crate::ui::{self, Tone};
 use maud::{Markup, html};
 use rkube_api::terminal::escape;
 use rkube_why::finding::{Affected, Change};
-use rkube_why::render::printable;
+use rkube_why::render::short_line;
 use rkube_why::{Finding, ObjectRef, Report, Severity};
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ fn omissions(report: &Report) -> Markup {
         @if !lines.is_empty() {
             details.omissions data-key=(is_conclusive) open[!is_conclusive] {
                 summary { "Some objects could not be examined" }
-                ul { @for line in lines.iter().take(MAX_LINES) { li { (printable(line)) } } (more(lines.len())) }
+                ul { @for line in lines.iter().take(MAX_LINES) { li { (short_line(line)) } } (more(lines.len())) }
             }
         }
     }
@@ -88,7 +88,7 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                     @if !evidence.is_empty() {
                         dt { "Evidence" }
                         dd { ul {
-                            @for line in evidence.iter().take(MAX_LINES) { li { (printable(line)) } }
+                            @for line in evidence.iter().take(MAX_LINES) { li { (short_line(line)) } }
                             (more(evidence.len()))
                         } }
                     }
@@ -96,10 +96,10 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                         dt { "Log" }
                         dd { figure.finding-log {
                             figcaption {
-                                "pod/" (printable(&log.pod)) ", container " (printable(&log.container)) " · "
+                                "pod/" (short_line(&log.pod)) ", container " (short_line(&log.container)) " · "
                                 a href=(AppId::new(&object.namespace, AppType::Pod, &log.pod).link(&page.route, "logs", &[])) { "Whole log" }
                             }
-                            pre { @for line in &log.lines { (printable(line)) "\n" } }
+                            pre { @for line in &log.lines { (short_line(line)) "\n" } }
                         } }
                     }
                     @if !finding.affected.is_empty() { dt { "Affects" } dd { (affected(page, finding)) } }
@@ -113,7 +113,7 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                     }
                     @if let Some(manager) = &finding.managed_by {
                         dt { "Note" }
-                        dd { "Make the change in " (printable(manager)) ", which would otherwise revert it" }
+                        dd { "Make the change in " (short_line(manager)) ", which would otherwise revert it" }
                     }
                 }
             }
@@ -127,9 +127,9 @@ fn sentence(text: &str) -> Markup {
     html! {
         @if is_balanced {
             @for (index, part) in text.split('`').enumerate() {
-                @if index % 2 == 1 { code { (printable(part)) } } @else { (printable(part)) }
+                @if index % 2 == 1 { code { (short_line(part)) } } @else { (short_line(part)) }
             }
-        } @else { (printable(text)) }
+        } @else { (short_line(text)) }
     }
 }
 
@@ -151,7 +151,7 @@ fn affected(page: &Page, finding: &Finding) -> Markup {
                         (link(page, object))
                     }
                     @if objects.len() > MAX_AFFECTED { " and " (objects.len() - MAX_AFFECTED) " more" }
-                    @if !symptom.is_empty() { span.muted { " (" (printable(symptom)) ")" } }
+                    @if !symptom.is_empty() { span.muted { " (" (short_line(symptom)) ")" } }
                 }
             }
             (more(groups.len()))
@@ -162,10 +162,10 @@ fn affected(page: &Page, finding: &Finding) -> Markup {
 fn likely_cause(page: &Page, change: &Change) -> Markup {
     html! {
         p {
-            strong { (printable(&change.user)) } " " (change.action) " " (link(page, &change.object)) " "
+            strong { (short_line(&change.user)) } " " (change.action) " " (link(page, &change.object)) " "
             (ui::age(change.time)) " ago"
         }
-        @if !change.fields.is_empty() { pre { @for field in &change.fields { (printable(field)) "\n" } } }
+        @if !change.fields.is_empty() { pre { @for field in &change.fields { (short_line(field)) "\n" } } }
     }
 }
 

@@ -109,7 +109,7 @@ enum Action {
         #[arg(long, conflicts_with = "node")]
         images: bool,
         /// The size of the most recently used entries to keep on each node, such as 2GB
-        #[arg(long, alias = "keep-storage", value_name = "SIZE", value_parser = rkube_dockerfile::parse_size)]
+        #[arg(long, alias = "keep-storage", value_name = "SIZE", value_parser = rkube_api::size::parse)]
         reserved_space: Option<u64>,
         /// Accepted for compatibility with Docker: there is no prompt, and every kind of entry is removed
         #[arg(long, short = 'f', alias = "all", short_alias = 'a', hide = true)]

@@ -2,12 +2,13 @@
 
 use crate::cluster::Cluster;
 use crate::object::{duration_text, time};
-use crate::remedy::{Workload, quote};
+use crate::remedy::Workload;
 use crate::{Finding, ObjectRef, Remedy};
 use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
+use rkube_api::shell::quote;
 use serde_json::Value;
 
 /// The annotation that names the release of an object.

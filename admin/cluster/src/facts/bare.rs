@@ -1,8 +1,8 @@
 //! The facts of a machine that has no rkube, but may have the files of an earlier installation.
 
 use crate::ssh::Ssh;
+use rkube_api::shell::quote;
 use rkube_cli::error::Result;
-use rkube_why::remedy::quote;
 use rkube_wire::machine::{Facts, Role, Service, SettingRules};
 
 pub async fn service(ssh: &Ssh) -> Result<Option<Service>> {

@@ -6,9 +6,9 @@ mod bare;
 
 use super::ssh::Ssh;
 use rkube_api::release;
+use rkube_api::shell::quote;
 use rkube_cli::error::Result;
 use rkube_process::{manual, version};
-use rkube_why::remedy::quote;
 use rkube_wire::machine::{FACTS_COMMAND, Facts, SettingRules};
 
 /// Where a package installs the programs.

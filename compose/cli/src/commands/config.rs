@@ -3,8 +3,9 @@
 use crate::args::{ConfigArgs, ConvertArgs, DocumentFlags, ProjectFlags};
 use crate::objects::needs_storage_class;
 use crate::project::{self, Checked, invalid};
-use crate::session::{namespace_of, printable};
+use crate::session::namespace_of;
 use rkube_api::object::{list, text};
+use rkube_api::terminal::printable;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::printers::output::list_of;

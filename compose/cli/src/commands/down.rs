@@ -26,6 +26,7 @@ use crate::state::{OwnedWorkload, Workload, is_at_rest};
 use crate::tracker::Tracker;
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, name};
+use rkube_api::terminal::printable;
 use rkube_cli::client::query;
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
@@ -310,7 +311,7 @@ fn listed(session: &Session<'_>, workloads: &[OwnedWorkload]) -> String {
     let names = workloads.iter().map(|workload| {
         workload.container_name(&session.project, workload.owner(), *workload.numbers().start())
     });
-    crate::session::printable(&Vec::from_iter(names).join(", "))
+    printable(&Vec::from_iter(names).join(", "))
 }
 
 pub fn warn_about_orphans(session: &Session<'_>, orphans: &[OwnedWorkload]) {

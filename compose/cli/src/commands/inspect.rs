@@ -3,12 +3,12 @@
 use crate::args::{ImagesArgs, ProjectFlags, StatsArgs};
 use crate::file_sync::Route;
 use crate::project::{Deployed, Running};
-use crate::session::printable;
 use crate::state::Container;
 use futures::future::try_join_all;
 use http::Method;
 use rkube_api::object::{list, name, text};
 use rkube_api::quantity::Quantity;
+use rkube_api::terminal::printable;
 use rkube_cli::build::size;
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;

@@ -8,11 +8,11 @@ use super::host::{Host, PROJECT};
 use super::output::docker_time;
 use crate::commands::ps::{age, quoted_command, status};
 use crate::ports::Forwarded;
-use crate::session::printable;
 use crate::state::{Container, Snapshot};
 use crate::table::{Columns, DOCKER_LAYOUT};
 use jiff::Timestamp;
 use rkube_api::extensions::images::qualified;
+use rkube_api::terminal::printable;
 
 use rkube_cli::error::Result;
 use serde::Serialize;

@@ -22,7 +22,7 @@ use crate::names::random_id;
 use crate::objects::ensure_namespace;
 use crate::ports::Forwarded;
 use crate::readable::{Search, unless_denied};
-use crate::session::{Session, label, printable};
+use crate::session::{Session, label};
 use crate::state::{Workload, pod_of};
 use crate::table::{Columns, DOCKER_LAYOUT};
 use crate::volume_names::{self, holds, name_of};
@@ -31,6 +31,7 @@ use rkube_api::kinds;
 use rkube_api::object::{
     claims_of, fields, find_annotation, is_terminating, name, namespace, text,
 };
+use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result, found};
 use rkube_compose_planner::{external_claim, labels, names};
 use rkube_why::remedy::command;

@@ -2,9 +2,10 @@
 
 use super::writers::Writer;
 use crate::readable::Search;
-use crate::session::{Session, printable};
+use crate::session::Session;
 use rkube_api::kinds;
 use rkube_api::object::{fields, name, namespace, text};
+use rkube_api::terminal::printable;
 use rkube_cli::client::PatchType;
 use rkube_cli::error::{Error, Result, found};
 use rkube_compose_planner::names;

@@ -4,7 +4,7 @@
 //! A user who may not read those objects learns of a conflict later, from the test of the route or from the load balancer.
 
 use crate::ports::{self, Holder, Holders};
-use crate::session::{Session, label, printable, typed};
+use crate::session::{Session, label, typed};
 use crate::state::{OwnedWorkload, Snapshot};
 use crate::tracker::Tracker;
 use crate::urls::is_secure;
@@ -14,6 +14,7 @@ use rkube_api::extensions::balancer::{INGRESS_PORTS, SETTINGS, Settings};
 use rkube_api::ingress::{Classes, lost, serves_all_hosts};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, is_terminating, name, namespace};
+use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result, found};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Protocol;

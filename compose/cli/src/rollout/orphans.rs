@@ -4,9 +4,9 @@
 
 use super::data::{WritableMount, writable_mounts};
 use super::decide::Step;
-use crate::session::printable;
 use crate::state::{OwnedWorkload, Snapshot};
 use rkube_api::object::text;
+use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{NodePaths, paths_overlap};
 use std::path::Path;

@@ -16,7 +16,7 @@ use maud::{Markup, html};
 use rkube_why::Report;
 use rkube_why::object::counted;
 use rkube_why::remedy::command;
-use rkube_why::render::printable;
+use rkube_why::render::short_line;
 use rkube_why::report::Subject;
 
 /// Up to this many nodes fit beside the problems.
@@ -107,7 +107,7 @@ fn in_progress(page: &Page, subjects: &[&Subject]) -> Markup {
                     li {
                         (ui::badge(Tone::Progress, "In progress"))
                         a href=(page.route.link_to(&subject.object)) { (subject.object) }
-                        span.muted { (printable(&subject.summary)) }
+                        span.muted { (short_line(&subject.summary)) }
                     }
                 }
                 @if subjects.len() > MAX_IN_PROGRESS {
