@@ -29,8 +29,8 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
 	restic:restic btrfs:btrfs-progs jq:jq
 
-.PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary soak-tenant vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker docker-engine \
+.PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak \
+	vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker docker-engine \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
 	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
@@ -146,7 +146,7 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
-OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop soak-tenant test-buildah test-docker test-s3 test-userns test-containerd-upgrade
+OTHER_TEST_TARGETS := properties soak test-buildah test-docker test-s3 test-userns test-containerd-upgrade
 # Even an empty value is part of the hash, so the tests could not reuse the artifacts of `make build`.
 ifneq ($(LINTER),)
 $(TEST_TARGETS) $(OTHER_TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
@@ -278,36 +278,9 @@ newest: clients
 	cd $(NEWEST)/tree && cargo update && RKUBE_COMMIT=$$(git rev-parse HEAD) CARGO_TARGET_DIR=$(abspath $(NEWEST)/target) \
 		cargo test --no-fail-fast --workspace --lib --test scenario
 
-## Simulate whole control planes under user actions and injected faults, one for each of SEEDS (a count or a range)
-# 32 concurrent simulations keep two cores busy. Data directories are in memory, because the disk is not under test.
-soak-control:
-	cargo test --release -p rkube-sim --no-run
-	TMPDIR=/dev/shm SIM_SEEDS=$(or $(SEEDS),10000) SIM_AT_ONCE=32 cargo test --release -p rkube-sim -- --nocapture --skip plan::
-
-## Plan a change, apply it and compare the two, on one simulated cluster for each of SEEDS (default 1000)
-soak-plan:
-	TMPDIR=/dev/shm PLAN_SEEDS=$(or $(SEEDS),1000) SIM_AT_ONCE=16 cargo test --release -p rkube-sim -- --nocapture plan_agrees
-
-## Run three real members under load, and kill, pause and partition the leader FAULTS times each
-FAULTS ?= 100
-soak-members:
-	RKUBE_FAULTS=$(FAULTS) cargo test --test members -- --nocapture 'nothing is lost'
-
-## Run nodes under random kills for ROUNDS rounds or MINUTES minutes. Set SEED to reproduce a run
-soak-nodes: packages images
-	RKUBE_SOAK_ROUNDS=$(or $(ROUNDS),1000) $(if $(MINUTES),RKUBE_SOAK_MINUTES=$(MINUTES)) \
-		RKUBE_SOAK_SEED=$(or $(SEED),$$(date +%s)) cargo test --test soak -- --nocapture
-
-## Run manifests/shop.yaml under load, and kill its database pod, that pod's node and the control plane KILLS times
-## each. Set SEED to reproduce the timing
-KILLS ?= 20
-soak-shop: packages images
-	RKUBE_SHOP_KILLS=$(KILLS) $(if $(SEED),RKUBE_SHOP_SEED=$(SEED)) \
-		cargo test --test e2e -- --nocapture no_order_is_lost
-
-## Simulate store clusters under injected faults for MINUTES (default 10), starting at SEED
+## Run the long test NAME. Without NAME, list them; CONTRIBUTING.md has their variables
 soak:
-	cargo run --release -p rkube-store --features sim --example soak -- $(or $(MINUTES),10) $(or $(SEED),1000)
+	@tests/soak/run.sh "$$NAME"
 
 ## Run the tests that need quotas, cgroup v2, CAP_SYS_RESOURCE, NFS, firewalld or WireGuard in a Debian VM
 # Cargo runs each test binary in the VM, where the checkout has the same path.
@@ -437,36 +410,6 @@ target/bind/usr/sbin/named: | test-packages clients
 ## Test backups of the cluster's objects to a bucket of `rclone serve s3`
 test-s3: $(S3_TOOLS)
 	PATH=$(CURDIR)/$(<D):$$PATH cargo test --test scenario -- --ignored backup
-
-## Check ROUNDS backups of each busy database, and interrupt every step of a backup, a restore and a move
-soak-volumes:
-	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),20) $(MAKE) e2e TEST=volume_backups::
-
-## Fail a volume over to its standby copy ROUNDS times, which takes a minute each, and interrupt both sides of a move
-soak-standby:
-	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),100) $(MAKE) e2e TEST=standby_volumes::
-
-## Do at random what an operator does with volumes, on fake nodes, for each of SEEDS (a count or a range; default 2000)
-soak-operator:
-	RKUBE_VOLUME_SEEDS=$(or $(SEEDS),2000) TMPDIR=/dev/shm tests/private-tmp.sh \
-		cargo test --release -p rkube-storage --test operations -- --nocapture random::
-
-## Do the same on real machines for MINUTES (default 120), starting at SEED. RELEASE=1 uses the optimized binaries
-soak-operator-machines:
-	RKUBE_SOAK_MINUTES=$(or $(MINUTES),120) RKUBE_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(MAKE) e2e TEST=random_volumes::
-
-## Type STEPS (default 5000) random Compose commands, starting at SEED. RELEASE=1 uses the optimized binaries
-soak-compose:
-	RKUBE_SOAK_STEPS=$(or $(STEPS),5000) RKUBE_SOAK_SEED=$(or $(SEED),$$(date +%s)) RKUBE_SHRINK_MINUTES=30 \
-		$(MAKE) e2e TEST=random_compose::
-
-## Deploy, drain, reboot, load and restart three machines ROUNDS times (default 12), and expect no notification
-soak-ordinary:
-	RKUBE_ORDINARY_ROUNDS=$(or $(ROUNDS),12) $(MAKE) e2e TEST=ordinary_events_cause_no_false_alarm
-
-## Let one tenant misbehave in each way whose description contains WAY, and expect no harm to a bystander
-soak-tenant: packages images
-	RKUBE_MISBEHAVIOR='$(WAY)' cargo test $(PROFILE) --test e2e -- --ignored a_tenant_harms_no_bystander
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

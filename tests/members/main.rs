@@ -4,7 +4,7 @@
 //! This binary creates new network, PID and mount namespaces for the tests, so that they do not affect the host, can
 //! run concurrently with other runs, and leave nothing behind. They need root, util-linux and iproute2, but no
 //! container runtime. `RKUBE_FAULTS=n` makes `failover` inject n faults of each kind instead of two; `make
-//! soak-members` is a long run. `RKUBE_KEEP=1` keeps the directory of a failed test.
+//! soak NAME=members` is a long run. `RKUBE_KEEP=1` keeps the directory of a failed test.
 
 mod address;
 mod checks;

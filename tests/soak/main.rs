@@ -3,7 +3,7 @@
 //! endpoints, and nothing may leak on the nodes. A new pod must always start, also after slow pulls and after many
 //! containers exit together.
 //!
-//! `make soak-nodes` runs it for ROUNDS or MINUTES; SEED repeats an earlier run.
+//! `make soak NAME=nodes` runs it for ROUNDS or MINUTES; SEED repeats an earlier run.
 
 mod deaths;
 mod inventory;

@@ -1,4 +1,4 @@
-//! Runs simulated clusters, seed after seed, for the given number of minutes: `make soak`.
+//! Runs simulated clusters, seed after seed, for the given number of minutes: `make soak NAME=store`.
 //!
 //! Each seed is a separate run with its own faults. A failure is printed with its seed, and `RKUBE_SIM_SEED=n
 //! RKUBE_SIM_MEMBERS=m cargo test -p rkube-store clusters_keep` replays it with a log. The summary compares simulated

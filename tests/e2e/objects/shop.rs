@@ -1,7 +1,7 @@
 //! The second example, `manifests/shop.yaml`: a confirmed order survives any failure.
 //!
 //! Orders arrive continuously while the database's pod, its node and the control plane are killed at random times: each
-//! once, or `RKUBE_SHOP_KILLS` times (`make soak-shop`). `RKUBE_SHOP_SEED` reproduces the timing.
+//! once, or `RKUBE_SHOP_KILLS` times (`make soak NAME=shop`). `RKUBE_SHOP_SEED` reproduces the timing.
 
 use crate::Test;
 use crate::cluster::Cluster;

@@ -8,7 +8,7 @@ use crate::support::machine::Machine;
 use std::time::Instant;
 
 pub const TESTS: &[StandaloneTest] =
-    &[("a_tenant_harms_no_bystander (make soak-tenant)", misbehaving_tenant)];
+    &[("a_tenant_harms_no_bystander (make soak NAME=tenant)", misbehaving_tenant)];
 
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/outages/tenant_clients.py");
 

@@ -58,7 +58,7 @@ pub const IN_A_BUCKET: MachinesTests = MachinesTests {
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const PASSPHRASE: &str = "test -e passphrase || echo correct horse battery >passphrase";
 
-/// `make soak-volumes` checks more copies, and interrupts every step.
+/// `make soak NAME=volumes` checks more copies, and interrupts every step.
 pub fn rounds() -> usize {
     std::env::var("RKUBE_VOLUME_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap())
 }
