@@ -4,7 +4,7 @@ use crate::finding::{Change, Finding, Severity};
 use crate::object::{ObjectRef, counted, duration_text, joined};
 use crate::remedy::Remedy;
 use crate::report::{Hidden, Report, State};
-use rkube_api::terminal::{escape, escape_json};
+use rkube_api::terminal::{escape, escape_json, printable};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Longer lines are cut, except for commands.
@@ -172,8 +172,8 @@ impl Page<'_> {
 pub fn short_line(text: &str) -> String {
     let text = text.trim_end();
     match text.char_indices().nth(MAX_LINE_CHARS) {
-        Some((end, _)) => terminal::printable(&text[..end]) + "...",
-        None => terminal::printable(text),
+        Some((end, _)) => printable(&text[..end]) + "...",
+        None => printable(text),
     }
 }
 

@@ -5,7 +5,6 @@ use parse_dockerfile::{HealthcheckArguments, JsonOrStringArray, UnescapedString}
 use rkube_api::text::{self, NotText};
 
 use crate::Error;
-use crate::expand::UNKNOWN;
 use crate::limits::MAX_INSTRUCTIONS;
 use crate::lines::{self, Line};
 

@@ -7,7 +7,7 @@ use crate::error::{Error, Result, Status};
 use crate::scope::Scope;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use kube::client::Body;

@@ -24,7 +24,7 @@ use crate::context::Context;
 use crate::error::{Error, Result, Status};
 use crate::scope::Scope;
 use bytes::Bytes;
-use http::{Method, Request, StatusCode};
+use http::{Method, Request};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use rkube_api::extensions::images::{PushRequest, ResolveRequest, check_tag, is_valid};

@@ -11,7 +11,7 @@ use super::wait::{REPORT_DELAY, findings};
 use futures::future::join_all;
 use rkube_api::extensions::acme::{self, Status};
 use rkube_api::kinds;
-use rkube_api::object::{fields, find_annotation, name, number, text};
+use rkube_api::object::{find_annotation, name, number, text};
 use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::model::Protocol;

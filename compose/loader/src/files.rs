@@ -39,7 +39,11 @@ impl Entry {
         if files.is_file(path) {
             return match files.read(path).map(|bytes| rkube_api::text::decode(&bytes)) {
                 Ok(Ok(text)) => Entry::File(text),
-                Ok(Err(error)) => Entry::Unreadable(format!("line {}: {}", error.line, error.why)),
+                Ok(Err(error)) => Entry::Unreadable(format!(
+                    "line {}: {}",
+                    error.line,
+                    rkube_api::text::NotText::CAUSE
+                )),
                 Err(error) => Entry::Unreadable(error.to_string()),
             };
         }

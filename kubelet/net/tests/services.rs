@@ -15,7 +15,7 @@ use rkube_net::services::{NodeInfo, Services};
 use serde_json::{Value, from_value, json};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 /// What `/proc` appends to the path of a file that no longer has that name.
-pub /// How long to wait for a killed process to exit.
+pub const DELETED_SUFFIX: &str = " (deleted)";
+/// How long to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -1,10 +1,11 @@
 //! The on-disk format: member identity, encryption, and how the log combines with snapshots from
 //! other members.
 
+use crate::StoreConfig;
 use crate::codec::tests::entry_data;
 use crate::command::{Command, Write};
+use crate::disk::Disk;
 use crate::disk::sim::{Fault, SimDisk};
-use crate::disk::{Disk, RealDisk};
 use crate::encryption::cipher::tests::source;
 use crate::encryption::cipher::{Cipher, KeySource};
 use crate::error::StoreError;
@@ -16,7 +17,6 @@ use crate::snapshot::{self, Snapshot};
 use crate::state::State;
 use crate::store::Store;
 use crate::wal::{LogWrite, Reset};
-use crate::{Scope, StoreConfig};
 use raft::eraftpb::{ConfState, Entry, HardState};
 use std::assert_matches;
 use std::path::Path;
