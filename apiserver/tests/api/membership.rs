@@ -48,6 +48,9 @@ async fn joining_requires_a_member_token() {
     other.settings.service_cidr = "10.9.0.0/16".into();
     let message = join(&anonymous, &any, &other).await.rejected(400, "BadRequest");
     assert!(message.contains("10.9.0.0/16") && message.contains("10.43.0.0/16"), "{message}");
+    let old = MemberRequest { version: "0.2.0+4c84ab520000".into(), ..good.clone() };
+    let message = join(&anonymous, &any, &old).await.rejected(400, "BadRequest");
+    assert!(message.starts_with("rkube 0.2.0+4c84ab520000 is too old"), "{message}");
     // This server has no peer port, so no member could reach it.
     let message = join(&anonymous, &any, &good).await.rejected(503, "ServiceUnavailable");
     assert!(message.contains("peer port"), "{message}");

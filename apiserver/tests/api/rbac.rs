@@ -34,6 +34,24 @@ async fn grant(admin: &Client, user: &str, role: &str) {
 }
 
 #[tokio::test]
+async fn user_who_can_join_a_network_may_read_its_status() {
+    let h = Harness::start().await;
+    let admin = h.admin();
+    let jane = h.user("jane", None);
+    let status = "/rkube/v1/namespaces/default/projects/shop/networks/front";
+    jane.get(status).await.rejected(403, "Forbidden");
+    let rules = json!([{"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["create"]}]);
+    admin
+        .post(&format!("{RBAC}/clusterroles"), &role("ClusterRole", "join", rules))
+        .await
+        .expect(201);
+    grant(&admin, "jane", "join").await;
+    jane.get(status).await.expect(200);
+    jane.get("/rkube/v1/namespaces/default/nodes").await.rejected(403, "Forbidden");
+    h.stop().await;
+}
+
+#[tokio::test]
 async fn a_binding_grants_access_until_it_is_deleted() {
     let h = Harness::start().await;
     let admin = h.admin();

@@ -67,6 +67,16 @@ keeps_last_copy() {
     k delete pvc copied
 }
 
+rejects_old_release() {
+    unit=/etc/systemd/system/rkube.service
+    mkdir old
+    printf '#!/bin/sh\necho "rkube 0.2.0 (4c84ab520000)"\n' >old/rkube
+    chmod +x old/rkube
+    ssh b "mv $unit $unit.now; echo 'ExecStart=$PWD/old/rkube server' >$unit"
+    rejects 'rkube 0.2.0 is too old .* stop all machines' k cluster upgrade --package bin
+    ssh b mv $unit.now $unit
+}
+
 over_ssh() {
     become_laptop
     k config set-context other --cluster other
@@ -79,6 +89,7 @@ over_ssh() {
     keeps_last_copy "$1"
     rejects 'remove it without --lost' k cluster remove "$1" --lost --yes
     rejects 'needs a package' k cluster upgrade --package bin
+    rejects_old_release
     rejects 'backup-schedule: ' k cluster backup /backups --passphrase-file unwritten --schedule daily
     [ ! -e unwritten ]
     rejects 'Nothing was changed' k cluster add 10.8.0.200
