@@ -14,7 +14,7 @@ fn bytes_of(text: &str) -> Option<u64> {
     let number = lowercase.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let power = match &lowercase.as_bytes()[number.len()..] {
         [] | [b'b'] => 0,
-        [unit] | [unit, b'b' | b'i'] | [unit, b'i', b'b'] => 1 + "kmgtp".find(char::from(*unit))?,
+        [unit] | [unit, b'b'] | [unit, b'i', b'b'] => 1 + "kmgtp".find(char::from(*unit))?,
         _ => return None,
     };
     let number: f64 = number.strip_suffix(' ').unwrap_or(number).parse().ok()?;
@@ -28,10 +28,10 @@ mod tests {
 
     #[test]
     fn units_are_powers_of_1024() {
-        for text in ["1610612736", "1610612736b", "1536m", "1536Mi", "1.5g", "1.5GB", "1.5 GiB"] {
+        for text in ["1610612736", "1610612736b", "1536m", "1.5g", "1.5GB", "1.5 GiB"] {
             assert_eq!(parse(text), Ok(3 << 29), "{text}");
         }
-        for text in ["", "g", "-1k", "1x", "1bb", "inf", "50%", "9000p"] {
+        for text in ["", "g", "-1k", "1x", "1bb", "1Gi", "inf", "50%", "9000p"] {
             assert_eq!(parse(text), Err(InvalidSize(text.into())), "{text}");
         }
     }

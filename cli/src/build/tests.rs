@@ -174,7 +174,7 @@ async fn failed_step_is_reported_with_its_instruction_and_output() {
 async fn unavailable_builder_is_explained() {
     let denied = json!({"kind": "Status", "code": 403, "message": "forbidden"}).to_string();
     for (status, body, expected) in [
-        (403, denied.as_str(), "only administrators"),
+        (403, denied.as_str(), "needs the role edit"),
         (404, "404 page not found", "node n1: 404 page not found"),
         (200, "\"heartbeat\"\n", "lost the connection to the builder on node n1"),
     ] {
