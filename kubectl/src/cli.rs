@@ -261,7 +261,11 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
 /// Whether a command line begins with an unknown command, which may be a plugin.
 pub fn unknown_verb(args: &[std::ffi::OsString]) -> bool {
     let Some(first) = args.get(1).map(|a| a.to_string_lossy()) else { return false };
-    !first.starts_with('-') && command().find_subcommand(first.as_ref()).is_none()
+    if first.starts_with('-') || Verb::has_subcommand(&first) {
+        return false;
+    }
+    // Only the whole definition knows the aliases, and it is slow to build.
+    command().find_subcommand(first.as_ref()).is_none()
 }
 
 /// Formats a usage error, and names the command that Docker's words or those of `rkube` stand for. `None` for output that

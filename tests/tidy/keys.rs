@@ -2,6 +2,7 @@
 
 use crate::{product_sources, root};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 #[test]
 fn json_keys_are_in_the_type_table_or_listed() {
@@ -13,7 +14,9 @@ fn json_keys_are_in_the_type_table_or_listed() {
     let mut unused = others.clone();
     let mut unknown = BTreeSet::new();
     // Compose files have their own schema.
-    for (path, code) in product_sources().filter(|(path, _)| !path.starts_with("compose")) {
+    let reads_objects =
+        |path: &Path| !path.starts_with("compose/loader") && !path.starts_with("compose/planner");
+    for (path, code) in product_sources().filter(|(path, _)| reads_objects(path)) {
         let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
         for key in lines.flat_map(looked_up).filter(|key| !fields.contains(key)) {
             unused.remove(key);
