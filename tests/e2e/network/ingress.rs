@@ -300,7 +300,9 @@ async fn serve_tls(listener: TcpListener) {
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
     while let Ok((stream, _)) = listener.accept().await {
-        let stream = TokioIo::new(acceptor.accept(stream).await.expect("a TLS handshake"));
+        // A proxy sends plain HTTP until it has received the annotation.
+        let Ok(stream) = acceptor.accept(stream).await else { continue };
+        let stream = TokioIo::new(stream);
         let version = service_fn(|request: Request<Incoming>| async move {
             Ok::<_, !>(Response::new(format!("{:?}", request.version())))
         });
