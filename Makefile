@@ -168,7 +168,7 @@ test-steps:
 	@manifests/packages.sh $(NEEDED) jq:jq
 	@cargo clippy --version >/dev/null
 	@$(MAKE) --jobs 2 build-tests format-and-tools
-	@$(MAKE) --jobs $(JOBS) --keep-going $(addprefix run-,libraries scenario simulation api shard-readme store unit)
+	@$(MAKE) --jobs $(JOBS) --keep-going $(addprefix run-,libraries kubelet scenario simulation api shard-readme store unit)
 
 # One step after another, because only one apt-get can install at a time.
 format-and-tools:
@@ -222,13 +222,14 @@ build-slow-tests:
 	@$(TIMED) 'build of the other suites' tests/build.sh $(PROFILE) $(if $(RELEASE),--tests,--workspace --all-targets)
 
 # The targets run-* expect that everything is built and installed.
-run-libraries: SELECTION = $(LIBRARIES) $(addprefix --exclude rkube-,apiserver sim store)
+run-libraries: SELECTION = $(LIBRARIES) $(addprefix --exclude rkube-,apiserver kubelet net sim store)
+run-kubelet: SELECTION = --package rkube-kubelet --package rkube-net --tests
 run-api: SELECTION = --package rkube-apiserver --tests
 run-simulation: SELECTION = --package rkube-sim --tests
 run-store: SELECTION = --package rkube-store --tests
 run-unit: SELECTION = --lib
 # These suites run API servers inside the test process.
-run-libraries run-api run-simulation run-store run-unit: WRAPPER = tests/private-tmp.sh
+run-libraries run-kubelet run-api run-simulation run-store run-unit: WRAPPER = tests/private-tmp.sh
 run-%:
 	@$(TIMED) $* env MAKEFLAGS= $(WRAPPER) cargo test $(PROFILE) --no-fail-fast $(or $(SELECTION),--test $*)
 run-shard-%:

@@ -9,9 +9,9 @@ use std::sync::LazyLock;
 /// The oldest supported kubectl minor version.
 const MIN_MINOR_VERSION: u32 = 27;
 
-/// One kubectl of each minor version from 1.27 on, oldest first. They are the files that `RKUBE_TEST_KUBECTL`
-/// lists (colon-separated), and those in PATH, beside the target of a link in PATH, in `/usr/lib/*/bin` and from
-/// `make clients`.
+/// The oldest and the newest kubectl from 1.27 on, or with `RKUBE_EVERY_KUBECTL` one of each minor version, oldest first.
+/// They are among the files that `RKUBE_TEST_KUBECTL` lists (colon-separated), and those in PATH, beside the target of a
+/// link in PATH, in `/usr/lib/*/bin` and from `make clients`.
 pub fn kubectls() -> Vec<(u32, String)> {
     static FOUND: LazyLock<BTreeMap<u32, String>> = LazyLock::new(|| {
         let versioned = |path: PathBuf| Some((minor_version(&path)?, path.display().to_string()));
@@ -22,7 +22,11 @@ pub fn kubectls() -> Vec<(u32, String)> {
         !FOUND.is_empty(),
         "no kubectl of 1.{MIN_MINOR_VERSION} or newer: `make clients` installs one"
     );
-    FOUND.clone().into_iter().collect()
+    let mut chosen = Vec::from_iter(FOUND.clone());
+    if var_os("RKUBE_EVERY_KUBECTL").is_none() && chosen.len() > 2 {
+        chosen.drain(1..chosen.len() - 1);
+    }
+    chosen
 }
 
 /// The path of the newest kubectl.

@@ -99,7 +99,7 @@ pub fn eventually<T>(what: &str, seconds: u64, mut condition: impl FnMut() -> Op
         }
         let waited = started.elapsed();
         assert!(waited < Duration::from_secs(seconds), "not within {seconds} s: {what}");
-        let pause = (waited / 8).clamp(Duration::from_millis(20), Duration::from_millis(250));
+        let pause = (waited / 8).clamp(Duration::from_millis(20), Duration::from_secs(1));
         std::thread::sleep(pause);
     }
 }

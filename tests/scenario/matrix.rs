@@ -1,4 +1,4 @@
-//! Runs the commands in `commands.list` with every installed kubectl and with rkubectl. Each must succeed or fail as
+//! Runs the commands in `commands.list` with the installed kubectls and with rkubectl. Each must succeed or fail as
 //! marked, and rkubectl must print what the newest kubectl prints.
 
 use crate::server::{Server, within};

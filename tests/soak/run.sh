@@ -28,12 +28,18 @@ case $1 in
         ;;
     shop) RKUBE_SHOP_KILLS=${KILLS:-20} RKUBE_SHOP_SEED=$random_seed on_nodes e2e no_order_is_lost ;;
     volumes) RKUBE_VOLUME_ROUNDS=${ROUNDS:-20} on_nodes e2e volume_backups:: ;;
-    standby) RKUBE_VOLUME_ROUNDS=${ROUNDS:-100} on_nodes e2e standby_volumes:: ;;
+    standby) RKUBE_VOLUME_ROUNDS=${ROUNDS:-100} on_nodes e2e --include-ignored standby_volumes:: ;;
     operator-machines) RKUBE_SOAK_MINUTES=${MINUTES:-120} RKUBE_SOAK_SEED=$random_seed on_nodes e2e random_volumes:: ;;
     compose)
         RKUBE_SOAK_STEPS=${STEPS:-5000} RKUBE_SOAK_SEED=$random_seed RKUBE_SHRINK_MINUTES=30 on_nodes e2e random_compose::
         ;;
-    ordinary) RKUBE_ORDINARY_ROUNDS=${ROUNDS:-12} on_nodes e2e ordinary_events_cause_no_false_alarm ;;
+    ordinary) RKUBE_ORDINARY_ROUNDS=${ROUNDS:-12} on_nodes e2e --ignored ordinary_events_cause_no_false_alarm ;;
+    waits) on_nodes e2e --ignored 'NAME=waits' ;;
+    kubectls)
+        export RKUBE_EVERY_KUBECTL=1
+        on_nodes scenario
+        on_nodes e2e kubectl:: containers:: usage::
+        ;;
     tenant) RKUBE_MISBEHAVIOR=${WAY:-} on_nodes e2e --ignored a_tenant_harms_no_bystander ;;
     *)
         echo "set NAME to one of: $(sed -n 's/^    \([a-z-]*\)).*/\1/p' "$0" | xargs)" >&2

@@ -34,7 +34,7 @@ pub const UPGRADE: MachinesTests = MachinesTests {
 pub const OPERATIONS: MachinesTests = MachinesTests {
     start,
     tests: &[
-        ("ordinary_events_cause_no_false_alarm", ordinary_events),
+        ("ordinary_events_cause_no_false_alarm (make soak NAME=ordinary)", ordinary_events),
         ("a_restart_refuses_no_connection", restart),
         ("clients_leave_an_isolated_member", isolated_member),
         ("a_wrong_clock_is_reported", wrong_clock),

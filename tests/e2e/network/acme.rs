@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 
 pub const TESTS: &[StandaloneTest] = &[
     ("certificates are issued, failures explained, and limits kept across a restart", issuance),
-    ("renewals survive the leader's death, and no handshake fails", renewal),
+    ("renewals survive the leader's death, and no handshake fails (make soak NAME=waits)", renewal),
     (
         "wildcards are issued through BIND while port 80 is closed, and wrong settings explained",
         through_dns,

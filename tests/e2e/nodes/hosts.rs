@@ -11,7 +11,7 @@ pub const STANDALONE_TESTS: &[StandaloneTest] = &[
     ("oom_scores_are_lowered_or_the_failure_is_logged", oom_scores),
     ("loaded_images_run_under_the_printed_names_and_survive_disk_pressure", loaded_images),
     ("log_mounts_leave_the_files_of_other_programs_alone", foreign_logs),
-    ("a_node_whose_file_system_has_failed_takes_no_pods", failed_disk),
+    ("a_node_whose_file_system_has_failed_takes_no_pods (make soak NAME=waits)", failed_disk),
 ];
 
 pub const TESTS: &[Test] = &[

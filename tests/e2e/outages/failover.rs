@@ -11,7 +11,10 @@ use std::time::Duration;
 
 pub const TESTS: &[StandaloneTest] = &[
     ("the leader loses power, and only replicas without data are replaced", power_failure),
-    ("stopped agents, a lost quorum and a bad network evict nothing", false_alarms),
+    (
+        "stopped agents, a lost quorum and a bad network evict nothing (make soak NAME=waits)",
+        false_alarms,
+    ),
     ("a graceful shutdown fails no request", shutdown),
 ];
 

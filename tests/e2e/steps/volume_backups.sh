@@ -3,11 +3,13 @@
 k() { rkubectl "$@"; }
 volume() { rkubectl volume "$@"; }
 
+# The interval grows with the time waited, because most attempts start several programs.
 retry() {
-    end=$(($(date +%s) + 120))
+    end=$(($(date +%s) + 120)) attempts=0
     until eval "$1" >tried.$$ 2>&1; do
         [ "$(date +%s)" -lt $end ] || { cat tried.$$; k get pods -A -o wide; k why -A; echo "timed out: $1"; exit 1; } >&2
-        sleep 0.3
+        attempts=$((attempts + 1))
+        if [ $attempts -lt 10 ]; then sleep 0.3; else sleep 1; fi
     done
 }
 

@@ -23,10 +23,10 @@ pub const LEDGER: MachinesTests = MachinesTests {
     tests: &[
         ("a_killed_primary_loses_nothing", killed_primary),
         ("a_killed_standby_loses_nothing", killed_standby),
-        ("maintenance_loses_nothing", maintenance),
+        ("maintenance_loses_nothing (make soak NAME=standby)", maintenance),
         ("a_node_without_a_role_is_rejected", node_without_a_role),
         ("an_unreachable_standby_does_not_stop_the_primary", unreachable_standby),
-        ("a_lost_standby_is_replaced", lost_standby),
+        ("a_lost_standby_is_replaced (make soak NAME=standby)", lost_standby),
         ("the_user_can_promote_a_copy", manual_promotion),
     ],
 };
@@ -37,14 +37,17 @@ pub const FULL_DISKS: MachinesTests = MachinesTests {
         ("a_full_disk_of_the_standby_loses_nothing", full_standby),
         ("a_full_disk_of_the_primary_loses_nothing", full_primary),
         ("a_drain_by_kubectl_loses_nothing", drain_by_kubectl),
-        ("a_failed_disk_of_the_primary_causes_a_failover", failed_disk),
+        ("a_failed_disk_of_the_primary_causes_a_failover (make soak NAME=standby)", failed_disk),
         ("cleanup_empties_a_mounted_data_directory", cleanup),
     ],
 };
 
 pub const TREE: MachinesTests = MachinesTests {
     start: || start("claim tree fast; app tree 'sleep 100000' tree"),
-    tests: &[("repeated_failovers_leave_no_wrong_file_snapshot_or_loop_device", failovers)],
+    tests: &[(
+        "repeated_failovers_leave_no_wrong_file_snapshot_or_loop_device (make soak NAME=standby)",
+        failovers,
+    )],
 };
 
 /// Starts the machines, and the workloads of the step `workloads`.

@@ -1,4 +1,4 @@
-//! Tests with every upstream kubectl from 1.27 on that is installed.
+//! Tests with the upstream kubectls from 1.27 on that are installed.
 
 use crate::Test;
 use crate::cluster::Cluster;
