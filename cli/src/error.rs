@@ -25,9 +25,9 @@ pub enum Error {
     /// The server has no plan API.
     #[error("error: {NO_PLANS}")]
     NoPlans,
-    /// A node has attempted an operation on an image or a registry, and has failed.
+    /// An operation on an image has failed on its node, or the credentials for its registry are unreadable. The API works.
     #[error("error: {0}")]
-    NodeFailed(String),
+    Image(String),
     /// A message that is printed without a prefix.
     #[error("{0}")]
     Plain(String),
@@ -117,7 +117,7 @@ impl Error {
     pub fn unprefixed(&self) -> String {
         match self {
             Error::Status(s) => s.message.clone(),
-            Error::Message(m) | Error::NodeFailed(m) => m.clone(),
+            Error::Message(m) | Error::Image(m) => m.clone(),
             Error::NoPlans => NO_PLANS.into(),
             other => other.to_string(),
         }

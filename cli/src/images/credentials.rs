@@ -53,11 +53,11 @@ pub async fn credentials(
     }
     let Some(path) = config_path() else { return Ok(found) };
     let config: Config =
-        read(&path).map_err(|why| Error::msg(format!("{}: {why}", path.display())))?;
+        read(&path).map_err(|why| Error::Image(format!("{}: {why}", path.display())))?;
     for registry in registries {
         let credentials = config.lookup(registry).await.map_err(|error| {
             let why = error.unprefixed();
-            Error::msg(format!(
+            Error::Image(format!(
                 "failed to get the credentials for {registry}: {why} (see {})",
                 path.display()
             ))

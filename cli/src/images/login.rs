@@ -28,7 +28,7 @@ pub async fn test(ctx: &Context, request: &LoginRequest) -> Result<Verdict> {
     };
     match call(ctx, Method::POST, &path, Some(request)).await {
         Ok(_) => Ok(Verdict::Accepted),
-        Err(Error::NodeFailed(cause)) => {
+        Err(Error::Image(cause)) => {
             Err(Error::msg(format!("failed to log in to {}: {cause}", request.registry)))
         }
         Err(cause) => Ok(Verdict::Untested(cause)),

@@ -138,7 +138,7 @@ async fn send(ctx: &Context, method: Method, path: &str, body: Body) -> Result<B
         return Err(Error::Status(Box::new(status)));
     }
     // The text may come from a registry.
-    Err(Error::NodeFailed(printable(String::from_utf8_lossy(&body).trim())))
+    Err(Error::Image(printable(String::from_utf8_lossy(&body).trim())))
 }
 
 fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T> {

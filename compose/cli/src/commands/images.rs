@@ -240,7 +240,7 @@ async fn resolve(
         _ => return Ok(found),
     }
     match pull_image(session, node, image, policy, flags.quiet_pull).await {
-        Err(Error::NodeFailed(cause)) if can_build => {
+        Err(Error::Image(cause)) if can_build => {
             session.report("Image", image, &format!("Building it instead: {cause}"));
             Ok(None)
         }
@@ -264,8 +264,8 @@ async fn pull_image(
     let pulled =
         images::resolve(session.images(), node, image, policy).await.map_err(
             |error| match error {
-                Error::NodeFailed(cause) if !cause.contains(image) => {
-                    Error::NodeFailed(format!("failed to pull {image}: {cause}"))
+                Error::Image(cause) if !cause.contains(image) => {
+                    Error::Image(format!("failed to pull {image}: {cause}"))
                 }
                 error => error,
             },
