@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::Error;
-use rustls::crypto::aws_lc_rs;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -71,19 +71,23 @@ pub fn to_pem(der: &[u8]) -> String {
 ///
 /// # Errors
 /// If an entry is missing or invalid.
-pub fn read(secret: &Secret) -> Result<CertifiedKey, String> {
+pub fn read(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let part = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
         data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {key}"))
     };
-    from_pem(part("tls.crt")?, part("tls.key")?)
+    from_pem(part("tls.crt")?, part("tls.key")?, provider)
 }
 
 /// Like [`read`], from the contents of `tls.crt` and `tls.key`.
 ///
 /// # Errors
 /// If either is invalid or they do not match.
-pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
+pub fn from_pem(
+    chain: &[u8],
+    key: &[u8],
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| format!("cannot parse tls.crt: {error}"))?;
     if chain.is_empty() {
@@ -91,10 +95,8 @@ pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
     }
     let key = PrivateKeyDer::from_pem_slice(key);
     let key = key.map_err(|error| format!("cannot parse tls.key: {error}"))?;
-    CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(
-        |error| match error {
-            Error::InconsistentKeys(_) => "tls.key does not match tls.crt".to_owned(),
-            error => format!("cannot use the certificate: {error}"),
-        },
-    )
+    CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
+        Error::InconsistentKeys(_) => "tls.key does not match tls.crt".to_owned(),
+        error => format!("cannot use the certificate: {error}"),
+    })
 }

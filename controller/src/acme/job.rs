@@ -18,6 +18,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rkube_api::extensions::acme::{Cause, Problem, Settings};
 use rkube_api::tls_secret::{self, Leaf};
 use rkube_runtime::{ClientError, Clock};
+use rkube_transport::crypto;
 use rustls::pki_types::CertificateDer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +164,12 @@ impl Attempt {
             self.reachability.resolve(&reached_hosts).await?;
             self.order(current).await?
         };
-        let has_key = tls_secret::from_pem(issued.chain.as_bytes(), issued.key.as_bytes()).is_ok();
+        let has_key = tls_secret::from_pem(
+            issued.chain.as_bytes(),
+            issued.key.as_bytes(),
+            &crypto::provider(),
+        )
+        .is_ok();
         let is_usable = |leaf: &Leaf| has_key && request.hosts.iter().all(|host| leaf.covers(host));
         let unusable = Failure::Rejected(
             Cause::Other.with("the CA returned a certificate for another key or host"),

@@ -12,6 +12,7 @@ use rkube_api::extensions::acme::{self, Cause, Problem};
 use rkube_api::object::typed::find_annotation;
 use rkube_api::tls_secret::{self, Leaf};
 use rkube_runtime::{Client, ClientError, ObjectKey, Store};
+use rkube_transport::crypto;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
 
 /// The certificate of a Secret that the nodes can serve.
 pub fn leaf(secret: &Secret) -> Option<Leaf> {
-    tls_secret::read(secret).ok()?;
+    tls_secret::read(secret, &crypto::provider()).ok()?;
     Leaf::parse(text(secret, "tls.crt")?.as_bytes())
 }
 

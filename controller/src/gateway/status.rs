@@ -10,6 +10,7 @@ use rkube_api::gateway::{
 use rkube_api::object::list;
 use rkube_api::tls_secret;
 use rkube_runtime::Store;
+use rkube_transport::crypto;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -160,12 +161,14 @@ fn check_certificates(view: &View, listener: &Listener) -> Result<(), ConditionE
         let secret = view.secrets.named(&namespace, &name);
         let secret =
             secret.ok_or_else(|| format!("not found, or not of type {}", tls_secret::TYPE));
-        secret.and_then(|secret| tls_secret::read(&secret)).map_err(|why| {
-            ConditionError::new(
-                "InvalidCertificateRef",
-                format!("Secret {namespace}/{name}: {why}"),
-            )
-        })?;
+        secret.and_then(|secret| tls_secret::read(&secret, &crypto::provider())).map_err(
+            |why| {
+                ConditionError::new(
+                    "InvalidCertificateRef",
+                    format!("Secret {namespace}/{name}: {why}"),
+                )
+            },
+        )?;
     }
     Ok(())
 }

@@ -6,9 +6,9 @@ use crate::routing::Shared;
 use k8s_openapi::api::core::v1::Secret;
 use rkube_api::gateway::{Name, hostname::Specificity};
 use rkube_api::tls_secret;
+use rkube_transport::crypto;
 use rkube_transport::tls::{self, AnyClient, Insecure};
 use rustls::client::verify_server_name;
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoClientAuth, ParsedCertificate, ResolvesServerCert};
@@ -28,7 +28,7 @@ pub struct Certificate(Arc<CertifiedKey>);
 impl Certificate {
     /// Loads a Secret of the type `kubernetes.io/tls`. The error describes what is wrong with it.
     pub fn new(secret: &Secret) -> Result<Self, String> {
-        tls_secret::read(secret).map(Arc::new).map(Certificate)
+        tls_secret::read(secret, &crypto::provider()).map(Arc::new).map(Certificate)
     }
 
     /// An untrusted fallback certificate, for hosts that have none yet.
@@ -41,7 +41,9 @@ impl Certificate {
         let made = rcgen::generate_simple_self_signed(names).map_err(|error| error.to_string())?;
         let chain = made.cert.pem();
         let key = made.signing_key.serialize_pem();
-        tls_secret::from_pem(chain.as_bytes(), key.as_bytes()).map(Arc::new).map(Certificate)
+        tls_secret::from_pem(chain.as_bytes(), key.as_bytes(), &crypto::provider())
+            .map(Arc::new)
+            .map(Certificate)
     }
 
     /// Whether the certificate is valid for the requested name and has a key type that the client supports.
@@ -114,7 +116,7 @@ impl ServerConfigs {
             let mut config = tls::server(verifier)
                 .with_cert_resolver(Arc::new(CertificateResolver(routing.clone(), socket)));
             config.alpn_protocols = ALPN_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-            config.ticketer = aws_lc_rs::Ticketer::new()?;
+            config.ticketer = crypto::ticketer()?;
             Ok(Arc::new(config))
         };
         Ok(ServerConfigs {

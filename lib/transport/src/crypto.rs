@@ -1,7 +1,8 @@
-//! The cryptography of all TLS connections.
+//! The cryptography of all TLS connections. No other module names the provider.
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::server::ProducesTickets;
 use std::sync::{Arc, LazyLock};
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
@@ -10,6 +11,11 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 /// The provider for all TLS configurations.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
+}
+
+/// Encrypts a server's session tickets with a new key, which it rotates.
+pub fn ticketer() -> Result<Arc<dyn ProducesTickets>, rustls::Error> {
+    aws_lc_rs::Ticketer::new()
 }
 
 pub(crate) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
