@@ -124,6 +124,12 @@ impl Error {
     }
 }
 
+impl From<rkube_api::release::Outdated> for Error {
+    fn from(outdated: rkube_api::release::Outdated) -> Self {
+        Error::msg(outdated.to_string())
+    }
+}
+
 /// Turns NotFound into `None`.
 pub fn found(result: Result<Value>) -> Result<Option<Value>> {
     match result {

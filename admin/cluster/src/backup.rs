@@ -81,7 +81,7 @@ fn check_releases(site: &Site) -> Result<()> {
         release: Release::of_version(&member.status.version),
     });
     release::require(Release::V0_4, "checking the owner of a backup location", members)
-        .map_err(|outdated| Error::msg(outdated.to_string()))
+        .map_err(Error::from)
 }
 
 /// Whether its settings enable scheduled backups.

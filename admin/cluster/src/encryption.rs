@@ -44,7 +44,7 @@ pub async fn run(ctx: &Context, login: &Login) -> Result<()> {
         ));
     }
     release::require(Release::V0_4, "switching to WireGuard", &nodes)
-        .map_err(|outdated| unchanged(Error::msg(outdated.to_string())))?;
+        .map_err(|outdated| unchanged(outdated.into()))?;
     let machines =
         site.connect(login, &Vec::from_iter(nodes.iter().map(name))).await.map_err(unchanged)?;
     install_tools(&machines).await?;

@@ -340,8 +340,7 @@ impl Http {
         let version = self.get("/version").await?;
         let release = version["gitVersion"].as_str().and_then(Release::of_kubelet);
         let server = release::Machine { name: format!("the server {}", self.server), release };
-        release::require(required, operation, [server])
-            .map_err(|outdated| Error::msg(outdated.to_string()))
+        release::require(required, operation, [server]).map_err(Error::from)
     }
 
     /// The cause of an interrupted stream. A server closes the connections of a user who has been revoked.

@@ -64,8 +64,7 @@ pub async fn save(
     let node = choose_node(ctx).await?;
     let nodes = Scope::of(ctx).await?.nodes(ctx.http().await?).await?;
     let chosen = nodes.iter().filter(|known| known.name_any() == node);
-    release::require(Release::V0_4, "saving an image", chosen)
-        .map_err(|outdated| Error::msg(outdated.to_string()))?;
+    release::require(Release::V0_4, "saving an image", chosen)?;
     let mut names = Vec::new();
     for typed in typed {
         names.push(lookup(ctx, &node, typed).await?.ok_or_else(|| no_such_image(typed))?.0);

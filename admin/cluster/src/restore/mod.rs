@@ -383,8 +383,7 @@ fn check_releases(joiners: &[Joiner], packages: &[Staged]) -> Result<()> {
         name: format!("the package for {}", joiner.machine.name()),
         release: Release::of_version(&package.version),
     });
-    release::require(Release::V0_4, "restoring a cluster", machines)
-        .map_err(|outdated| Error::msg(outdated.to_string()))
+    release::require(Release::V0_4, "restoring a cluster", machines).map_err(Error::from)
 }
 
 /// The rules of the version that each machine is about to run. It may have no rkube yet, or another version.

@@ -40,8 +40,7 @@ async fn ready_nodes(ctx: &Context) -> Result<(Vec<String>, Vec<Error>)> {
     }
     let (ready, unready): (Vec<_>, Vec<_>) =
         ctx.http().await?.nodes().await?.into_iter().partition(is_node_ready);
-    release::require(Release::V0_4, "measuring disk space", &ready)
-        .map_err(|outdated| Error::msg(outdated.to_string()))?;
+    release::require(Release::V0_4, "measuring disk space", &ready)?;
     let unready = unready.iter().map(|node| format!("node {} is not Ready", node.name_any()));
     Ok((ready.iter().map(ResourceExt::name_any).collect(), unready.map(Error::msg).collect()))
 }

@@ -289,8 +289,7 @@ pub async fn require_release_of_all(
 ) -> Result<()> {
     let nodes = visible_nodes(session, tracker).await?;
     let ready = nodes.iter().filter(|node| is_node_ready(node));
-    release::require(required, operation, ready)
-        .map_err(|outdated| Error::msg(outdated.to_string()))
+    release::require(required, operation, ready).map_err(Error::from)
 }
 
 /// Fails if a node is too old for `operation`.
@@ -303,8 +302,7 @@ pub async fn require_release(
 ) -> Result<()> {
     let nodes = visible_nodes(session, tracker).await?;
     let named = nodes.iter().filter(|known| known.metadata.name.as_deref() == Some(node));
-    release::require(required, operation, named)
-        .map_err(|outdated| Error::msg(outdated.to_string()))
+    release::require(required, operation, named).map_err(Error::from)
 }
 
 /// Records where workloads have written that no `up` has placed, such as those of release 0.3.0. Their pods are the only
