@@ -45,6 +45,7 @@ kinds! {
     AUTOSCALER: "autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", true;
     CRON_JOB: "batch/v1", "CronJob", "cronjobs", true;
     JOB: "batch/v1", "Job", "jobs", true;
+    LEASE: "coordination.k8s.io/v1", "Lease", "leases", true;
     ENDPOINT_SLICE: "discovery.k8s.io/v1", "EndpointSlice", "endpointslices", true;
     GATEWAY: "gateway.networking.k8s.io/v1", "Gateway", "gateways", true;
     GATEWAY_CLASS: "gateway.networking.k8s.io/v1", "GatewayClass", "gatewayclasses", false;

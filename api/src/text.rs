@@ -35,13 +35,18 @@ pub fn shortened(text: &str, max_bytes: usize) -> String {
 }
 
 /// Shortens an error message that quotes oversized input. The cause is usually at the end, so the middle is dropped.
-pub fn abbreviate(mut message: String) -> String {
-    const KEPT_BYTES: usize = 1000;
-    if message.len() > 3 * KEPT_BYTES {
-        let end = message.floor_char_boundary(message.len() - KEPT_BYTES);
-        message.replace_range(message.floor_char_boundary(KEPT_BYTES)..end, " ... ");
+pub fn abbreviate(message: String) -> String {
+    without_middle(&message, 1000)
+}
+
+/// The text, or about `kept_bytes` of its beginning and of its end if it has more than three times as many.
+pub fn without_middle(text: &str, kept_bytes: usize) -> String {
+    if text.len() <= 3 * kept_bytes {
+        return text.into();
     }
-    message
+    let beginning = &text[..text.floor_char_boundary(kept_bytes)];
+    let end = &text[text.floor_char_boundary(text.len() - kept_bytes)..];
+    format!("{beginning} ... {end}")
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte-order mark, and strips the mark. Line endings are preserved.

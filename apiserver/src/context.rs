@@ -9,6 +9,7 @@ use crate::storage::origin::{Origin, SERVER_USER};
 use http::{HeaderMap, HeaderValue, Request, header};
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use rkube_api::extensions::fence::{self, Fence};
 use rkube_api::registry::Kind;
 use rkube_api::schema::FieldValidation;
 use rkube_api::{ApiError, FieldError};
@@ -130,7 +131,10 @@ impl Cx {
         let mut client = self.field_manager();
         // A deletion does not validate its field manager.
         client.truncate(client.floor_char_boundary(MANAGER_MAX_LENGTH));
-        Origin::user(user, client, self.info.verb, &self.info.subresource).in_term(self.term)
+        let origin = Origin::user(user, client, self.info.verb, &self.info.subresource);
+        let fence = self.headers.get(fence::HEADER);
+        let fence = fence.map(|value| Box::new(Fence::parse(value.to_str().unwrap_or_default())));
+        Origin { fence, ..origin.in_term(self.term) }
     }
 
     /// Sets the audit context of the request.

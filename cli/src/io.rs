@@ -252,6 +252,7 @@ fn write_or_exit(out: &Sink, bytes: &[u8]) {
     let written = out.write_all(bytes).and_then(|()| out.flush());
     if let Err(e) = written
         && e.kind() == io::ErrorKind::BrokenPipe
+        && !crate::critical::Section::is_in_progress()
     {
         // Exit as if killed by SIGPIPE, so that `rkubectl get pods | head -1` prints no error.
         std::process::exit(141);

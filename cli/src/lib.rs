@@ -13,6 +13,7 @@ pub mod change;
 pub mod client;
 pub mod context;
 pub mod copy;
+pub mod critical;
 pub mod deletion;
 pub mod diagnosis;
 pub mod discovery;

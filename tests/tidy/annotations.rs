@@ -20,6 +20,7 @@ const OTHER_NAMES: &[&str] = &[
     "compose.rkube.dev/node-paths",
     "compose.rkube.dev/one-off",
     "compose.rkube.dev/project",
+    "compose.rkube.dev/release",
     "compose.rkube.dev/replica",
     "compose.rkube.dev/run",
     "compose.rkube.dev/service",

@@ -70,6 +70,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/decision.v1",            "Lease",                                   &[Storage],           Status),
     row("rkube.dev/converted-to",           "PersistentVolumeClaim",                   &[Storage],           Status),
     row("rkube.dev/backup-status.v1",       "PersistentVolumeClaim",                   &[Storage],           Status),
+    row("rkube.dev/activities.v1",          "PersistentVolumeClaim",                   &[Storage],           VolatileStatus),
     row("rkube.dev/standby-status.v1",      "PersistentVolumeClaim",                   &[Storage],           VolatileStatus),
     row("rkube.dev/backup",                 "PersistentVolumeClaim, Pod, workload",    &[User],              Setting),
     row("rkube.dev/backup-command",         "PersistentVolumeClaim",                   &[User],              Setting),
@@ -126,6 +127,10 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("compose.rkube.dev/requested",      "PersistentVolumeClaim",                   &[Rkubectl],          Setting),
     row("compose.rkube.dev/superseded",     "PersistentVolumeClaim",                   &[Rkubectl],          Setting),
     row("compose.rkube.dev/released-spec",  "Service",                                 &[Rkubectl],          Setting),
+    row("compose.rkube.dev/target-ports",   "Service",                                 &[Rkubectl],          Setting),
+    row("compose.rkube.dev/grace-seconds",  "Pod",                                     &[Rkubectl],          Setting),
+    row("compose.rkube.dev/release.v1",     "ConfigMap",                               &[Rkubectl],          Setting),
+    row("compose.rkube.dev/holder",         "Lease",                                   &[Rkubectl],          Setting),
     row("compose.rkube.dev/host-binding",   "NetworkPolicy",                           &[Rkubectl],          Setting),
     row("compose.rkube.dev/url",            "Ingress, Secret",                         &[Rkubectl],          Setting),
 ];

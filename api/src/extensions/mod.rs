@@ -9,6 +9,7 @@ pub mod compose;
 pub mod coredns;
 pub mod deletion;
 pub mod docker;
+pub mod fence;
 pub mod file_sync;
 pub mod images;
 pub mod kept;

@@ -1,6 +1,7 @@
 //! The API server's interface to the store, which maps the store's errors to API errors.
 
 pub mod contact;
+mod fence;
 pub mod graph;
 pub mod metrics;
 pub mod origin;
@@ -12,9 +13,9 @@ use graph::Graph;
 use origin::Origin;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{
-    Command, ForkLimits, Interest, Leadership, Member, MemberChange, Object, Observer, Outcome,
-    Precondition, Progress, Scope, Stamp, Status, Store, StoreConfig, StoreError, View, ViewError,
-    Watch, WatchError, Write,
+    Author, Command, ForkLimits, Interest, Leadership, Member, MemberChange, Object, Observer,
+    Outcome, Precondition, Progress, Scope, Stamp, Status, Store, StoreConfig, StoreError, View,
+    ViewError, Watch, WatchError, Write,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,10 +98,33 @@ impl Storage {
     ///
     /// # Errors
     ///
-    /// 409 if the term has ended, or the store's error, such as 503. A failed precondition is not an error.
+    /// 409 if the term has ended, 410 if the client has lost its Lease, or the store's error, such as 503. A failed
+    /// precondition is not an error.
     pub async fn propose(
         &self,
-        Origin { term, author }: Origin,
+        Origin { term, fence, author }: Origin,
+        preconditions: Vec<Precondition>,
+        writes: Vec<Write>,
+    ) -> Result<Proposed, ApiError> {
+        let Some(fence) = fence else {
+            return self.propose_command(term, author, preconditions, writes).await;
+        };
+        loop {
+            let mut fenced = preconditions.clone();
+            fenced.push(self.fence_precondition(&fence).await?);
+            match self.propose_command(term, author.clone(), fenced, writes.clone()).await? {
+                // The Lease was renewed or has got another holder.
+                Proposed::PreconditionFailed { precondition, .. }
+                    if precondition == preconditions.len() => {}
+                proposed => return Ok(proposed),
+            }
+        }
+    }
+
+    async fn propose_command(
+        &self,
+        term: Option<u64>,
+        author: Author,
         preconditions: Vec<Precondition>,
         writes: Vec<Write>,
     ) -> Result<Proposed, ApiError> {

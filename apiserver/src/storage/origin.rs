@@ -1,6 +1,7 @@
 //! On whose behalf a write is proposed. The store's journal records it with the write.
 
 use crate::identity::Identity;
+use rkube_api::extensions::fence::Fence;
 use rkube_store::Author;
 
 /// The user of the server's own writes.
@@ -12,6 +13,8 @@ const MAX_USER_BYTES: usize = 512;
 pub struct Origin {
     /// The write is rejected once this term has ended.
     pub term: Option<u64>,
+    /// The write is rejected once its client has lost this Lease.
+    pub fence: Option<Box<Fence>>,
     pub author: Author,
 }
 
@@ -26,14 +29,15 @@ impl Origin {
             verb: verb.into(),
             subresource: subresource.into(),
         };
-        Self { term: None, author }
+        Self { term: None, fence: None, author }
     }
 
     /// A write of one of the server's own tasks.
     pub fn task(name: &str, verb: &str) -> Self {
         let user = SERVER_USER.into();
         let client = name.into();
-        Self { term: None, author: Author { user, client, verb: verb.into(), ..Author::default() } }
+        let author = Author { user, client, verb: verb.into(), ..Author::default() };
+        Self { term: None, fence: None, author }
     }
 
     /// Sets the leader term.

@@ -194,16 +194,21 @@ async fn reading_takes_present_access_and_the_history_verb() {
         h.user("past", None).get(&path).await.rejected(403, "Forbidden");
         both.get(&path).await.expect(200);
     }
-    h.user("admin", None).get(&timeline).await.rejected(403, "Forbidden");
+    bind(&admin, "default", "viewer", "view").await;
+    h.user("viewer", None).get(&timeline).await.rejected(403, "Forbidden");
+    assert!(
+        read(&h.user("admin", None), &timeline).await.changes.is_empty(),
+        "only pods are readable"
+    );
     for path in [format!("{at}{SECRETS}"), format!("{at}/api/v1/configmaps"), history::PATH.into()]
     {
         both.get(&path).await.rejected(403, "Forbidden");
     }
-    // The role `view` includes neither the Secret nor the four RoleBindings.
+    // The role `view` includes neither the Secret nor the five RoleBindings.
     let seen = read(&both, &timeline).await;
     assert!(lines(&seen).contains(&"created configmap/a".into()), "{seen:?}");
     assert!(seen.changes.iter().all(|c| !["Secret", "RoleBinding"].contains(&&*c.object.kind)));
-    assert_eq!(seen.hidden, 5);
+    assert_eq!(seen.hidden, 6);
     h.stop().await;
 }
 

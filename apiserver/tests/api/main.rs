@@ -19,6 +19,7 @@ mod definitions;
 mod deployments;
 mod dual_stack;
 mod endpoints;
+mod fences;
 mod gateways;
 mod history;
 mod jobs;

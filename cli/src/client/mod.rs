@@ -17,6 +17,7 @@ use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
+use rkube_api::extensions::fence::{self, Fence};
 use rkube_api::release::{self, Release};
 use rkube_client::{Endpoints, Protocol, Route, chain, members};
 use serde::de::DeserializeOwned;
@@ -76,6 +77,8 @@ pub struct Http {
     timeout: Option<Duration>,
     /// See [`Http::with_path_prefix`].
     prefix: String,
+    /// See [`Http::with_fence`].
+    fence: Option<Fence>,
 }
 
 impl Http {
@@ -94,6 +97,7 @@ impl Http {
             verbosity: 0,
             timeout: None,
             prefix: String::new(),
+            fence: None,
         }
     }
 
@@ -142,13 +146,18 @@ impl Http {
         let timeout = request_timeout(flags)?;
         let verbosity = flags.verbosity;
         let prefix = String::new();
-        Ok(Http { servers, upgrades, io, server, advice, verbosity, timeout, prefix })
+        Ok(Http { servers, upgrades, io, server, advice, verbosity, timeout, prefix, fence: None })
     }
 
     /// Returns a client that sends the requests for `/api` and `/apis` to another view of the cluster: a time in the
     /// past, or the copy of a plan. The prefix replaces an earlier one.
     pub fn with_path_prefix(&self, prefix: &str) -> Self {
         Http { prefix: prefix.to_owned(), ..self.clone() }
+    }
+
+    /// Returns a client whose writes of objects take effect only while it holds a Lease.
+    pub fn with_fence(&self, fence: Option<Fence>) -> Self {
+        Http { fence, ..self.clone() }
     }
 
     /// Whether requests go to the past or to the copy of a plan.
@@ -222,6 +231,9 @@ impl Http {
         let mut request = Request::builder().method(method).uri(path).header("accept", accept);
         if !body.is_empty() {
             request = request.header("content-type", content_type);
+        }
+        if let Some(fence) = &self.fence {
+            request = request.header(fence::HEADER, fence.to_string());
         }
         let request = request
             .body(Body::from(body))
@@ -333,6 +345,18 @@ impl Http {
             .into_body()
             .into_data_stream()
             .map(move |piece| piece.map_err(|e| this.connection_lost(&e))))
+    }
+
+    /// The SelfSubjectReview of the client's user.
+    pub async fn review_self(&self) -> Result<Value> {
+        let review = serde_json::json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+        self.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review).await
+    }
+
+    /// The name under which the server knows the client's user.
+    pub async fn user_name(&self) -> Result<String> {
+        let review = self.review_self().await?;
+        Ok(rkube_api::object::owned_text(&review["status"]["userInfo"]["username"]))
     }
 
     /// Fails if the server runs a release before `required`. `operation` is the subject of the error's sentence.

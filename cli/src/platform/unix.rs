@@ -45,15 +45,29 @@ pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
     Ok(futures::stream::poll_fn(move |context| signals.poll_recv(context)))
 }
 
-/// Resolves when the user presses Ctrl-C or the process receives SIGTERM. From the first call on, neither ends the process.
+/// Resolves at SIGINT, SIGQUIT or SIGTERM. From the first call on, none of them ends the process.
 pub async fn interrupted() {
-    match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
-        (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        },
-        // Without a handler, the signal ends the process.
-        _ => std::future::pending().await,
+    tokio::select! {
+        () = received(SignalKind::interrupt()) => {}
+        () = received(SignalKind::quit()) => {}
+        () = received(SignalKind::terminate()) => {}
+    }
+}
+
+/// Resolves at SIGHUP, which no longer ends the process.
+pub fn hung_up() -> impl Future<Output = ()> {
+    received(SignalKind::hangup())
+}
+
+/// Installs the handler at once.
+fn received(kind: SignalKind) -> impl Future<Output = ()> {
+    let signals = signal(kind);
+    async move {
+        match signals {
+            Ok(mut signals) => _ = signals.recv().await,
+            // Without a handler, the signal ends the process.
+            Err(_) => std::future::pending().await,
+        }
     }
 }
 

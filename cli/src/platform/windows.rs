@@ -25,6 +25,11 @@ pub async fn interrupted() {
     }
 }
 
+/// Never resolves: Windows ends a process whose console is closed in any case.
+pub fn hung_up() -> impl Future<Output = ()> {
+    std::future::pending()
+}
+
 pub struct RawTerminal {
     _input: ChangedMode,
     _output: Option<ChangedMode>,

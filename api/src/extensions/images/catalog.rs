@@ -1,6 +1,7 @@
 //! The catalog of shared images, and the choice of the nodes that keep them.
 
 use super::name::{digest_of, is_digest, qualified};
+use crate::object::is_default;
 use crate::object::typed::is_node_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -47,6 +48,12 @@ pub struct Entry {
     /// When the image was last built. A loaded image has no such time, and neither has a build of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub built: Option<Timestamp>,
+    /// The size of its compressed layers, including those that it shares with other images; 0 if that is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub layer_bytes: u64,
+    /// Whether a workload has been seen to use it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_used: bool,
 }
 
 /// Where the missing copies of an image should go.

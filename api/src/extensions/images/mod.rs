@@ -23,7 +23,7 @@ mod name;
 mod namespaces;
 
 pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, InvalidCatalog, Placement, config_map_path};
-pub use expiry::UsedImages;
+pub use expiry::{Budget, UsedImages};
 pub use name::{
     COPY_REPOSITORY, PAUSE_IMAGE, check_tag, copy_name, digest_of, is_digest, is_registry,
     is_shared_reference, is_valid, names_registry, pod_reference, qualified, registry,

@@ -3,6 +3,7 @@
 //! A client upgrades `POST /rkube/v1/volumes?request=JSON` to [`PROTOCOL`], and receives progress and then the result.
 //! The operation is cancelled when the connection closes. The member divides it into [`tasks`] for nodes.
 
+pub mod activity;
 mod backup;
 pub mod deleted;
 pub mod settings;
@@ -276,6 +277,9 @@ pub struct Row {
     /// Whether the node has the volume, and cannot open its data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unreadable: bool,
+    /// Whether the node exists and is not ready.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub node_not_ready: bool,
     pub last_backup: Option<Timestamp>,
     pub failure: Option<String>,
     /// What is wrong with the backups, although the last one succeeded.
@@ -287,6 +291,9 @@ pub struct Row {
     pub not_covered: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<standby::Status>,
+    /// The latest operations that users have requested, and a scheduled backup that runs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub activities: BTreeMap<activity::Kind, activity::Activity>,
 }
 
 /// Paths of a node that hold its own state, and none of an application.

@@ -59,11 +59,11 @@ pub async fn write(tenant: &Tenant<'_>, body: RequestBody) -> Result<Value, ApiE
     }
     for (digest, entry) in &mut catalog.images {
         let known = old.images.get(digest).or(catalogs.cluster.images.get(digest));
-        let Entry { media_type, size, architecture, .. } = match known {
+        let Entry { media_type, size, architecture, layer_bytes, .. } = match known {
             Some(known) => known.clone(),
             None => built_entry(tenant, digest, entry).await?,
         };
-        *entry = Entry { media_type, size, architecture, ..entry.clone() };
+        *entry = Entry { media_type, size, architecture, layer_bytes, ..entry.clone() };
     }
     check_size(&old, &catalog, size(&catalogs.namespaces))?;
     let replace =

@@ -164,12 +164,7 @@ async fn rules(ctx: &Context, no_headers: bool) -> Result<()> {
 
 async fn whoami(ctx: &Context, output: &OutputFlags) -> Result<()> {
     let format = output.format(true)?;
-    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let response = ctx
-        .http()
-        .await?
-        .post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review)
-        .await?;
+    let response = ctx.http().await?.review_self().await?;
     if !matches!(format, Format::Human { .. }) {
         let mut response = response;
         response["metadata"]["creationTimestamp"] = Value::Null;

@@ -1,6 +1,9 @@
 //! The labels by which the objects of a Compose project are recognized.
 
+pub mod releases;
+
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// On a pod: the prefix of a label for each of its networks that other projects can join.
 pub const SHARED_NETWORK: &str = "shared-network.compose.rkube.dev/";
@@ -10,6 +13,10 @@ pub const URL: &str = "compose.rkube.dev/url";
 
 /// On every object: the project's name, as a label value.
 pub const PROJECT: &str = "compose.rkube.dev/project";
+
+/// The project of the containers of `rkubectl docker run`. It is not `docker`, because many Compose files are in a directory
+/// of that name.
+pub const DOCKER_PROJECT: &str = "docker-run";
 
 /// On a service's objects and pods: the name of its first workload. One-off pods do not have it.
 pub const SERVICE: &str = "compose.rkube.dev/service";
@@ -42,6 +49,21 @@ pub const BIND: &str = "bind";
 /// An annotation on a pod: a host name, which may be empty. A TCP startup probe of the pod then also sends `OPTIONS /`
 /// for that host, and passes at any HTTP response. A prefork server opens its port before it can serve.
 pub const HTTP_PROBE: &str = "compose.rkube.dev/http-probe";
+
+/// A part of the message of that probe, or of a request's failure, if the port has responded in another protocol than HTTP/1.
+pub const OTHER_PROTOCOL: &str = "the response is not HTTP/1";
+
+/// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.
+pub const CONFIG_HASH: &str = "compose.rkube.dev/config-hash";
+
+/// An annotation on a Service while a release changes the ports of its pods: [`TargetPorts`] in JSON.
+pub const TARGET_PORTS: &str = "compose.rkube.dev/target-ports";
+/// By the [`CONFIG_HASH`] of pods and the name of a Service's port: the port that these pods have instead of `targetPort`.
+/// With `None`, they are no endpoints of that port. So a port's traffic follows the pods, whichever version runs.
+pub type TargetPorts = BTreeMap<String, BTreeMap<String, Option<u16>>>;
+
+/// An annotation on a pod: the grace period in seconds with which its controller deletes it. It implements `up --timeout`.
+pub const GRACE_SECONDS: &str = "compose.rkube.dev/grace-seconds";
 
 /// The name of a pod's workload, or of a Service's first one.
 pub fn workload_of(object: &Value) -> Option<&str> {
