@@ -7,6 +7,8 @@ use crate::{
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::DeleteParams;
+use rkube_api::extensions::compose::GRACE_SECONDS;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Client, ClientError, EventType, ObjectKey, Pod, Recorder, Store};
 use serde::Serialize;
 use std::sync::Arc;
@@ -103,7 +105,11 @@ impl PodControl {
 
     /// Deletes a pod, with a uid precondition.
     pub async fn delete_one(&self, owner: &ObjectReference, pod: &Pod) -> Result<(), ClientError> {
-        let params = DeleteParams::default().preconditions(this_object(&pod.metadata));
+        let mut params = DeleteParams::default().preconditions(this_object(&pod.metadata));
+        let requested = find_annotation(&pod.metadata, GRACE_SECONDS);
+        let seconds = requested.and_then(|seconds| seconds.parse::<u32>().ok());
+        // With 0, the object would vanish while its containers run.
+        params.grace_period_seconds = seconds.map(|seconds| seconds.max(1));
         let key = ObjectKey::of(&pod.metadata);
         match self.client.delete::<Pod>(&key, &params).await {
             Ok(()) => {

@@ -11,13 +11,18 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Namespace, Node, PodSpec, PodTemplateSpec, ReplicationController,
+    ConfigMap, Namespace, Node, ObjectReference, PodSpec, PodTemplateSpec, ReplicationController,
 };
 use kube::api::{ObjectMeta, Patch};
-use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Catalogs, Entry, UsedImages, copy_path};
-use rkube_api::object::typed::is_node_ready;
+use rkube_api::extensions::compose::releases::{self, Summary};
+use rkube_api::extensions::images::{
+    Budget, CONFIG_MAP, Catalog, Catalogs, Entry, UsedImages, copy_path,
+};
+use rkube_api::object::typed::{annotation, is_node_ready};
+use rkube_api::quantity::Quantity;
 use rkube_runtime::{
-    ActError, Cached, Caches, Change, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
+    ActError, Cached, Caches, Change, Controller, EventType, ObjectKey, Plan, Pod, Reconcile,
+    Recorder, Store, WorkQueue,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -32,6 +37,11 @@ const UNUSED_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
 const USAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a node may take to copy an image.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Superseded builds may occupy this fraction of the smallest node's disk.
+const DISK_DIVISOR: u64 = 10;
+/// How many superseded builds one catalog, and all together, may have. The catalogs share one ConfigMap.
+const MAX_BUILDS_OF_CATALOG: usize = 100;
+const MAX_BUILDS: usize = 500;
 const WORKERS: usize = 3;
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -59,6 +69,8 @@ enum View {
         deleted: Vec<String>,
         /// `None` until all workloads are listed.
         used: Option<Usage>,
+        /// The size of the smallest node's disk, if a node reports one.
+        disk_bytes: Option<u64>,
     },
     Copies {
         entry: Entry,
@@ -70,6 +82,8 @@ enum View {
 enum Action {
     /// Replace the catalogs of the view.
     Write(Catalogs),
+    /// Record an event about a name that has expired in the catalog of a namespace, or else in that of the cluster.
+    ReportExpiry { namespace: Option<String>, name: String },
     /// Copy the image to the first of these nodes that accepts it, and record that node.
     Copy(Vec<String>),
 }
@@ -83,19 +97,26 @@ impl Reconcile for Reconciler {
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let mut plan = Plan::none();
         match view {
-            View::Usage { catalogs, deleted, used, .. } => {
+            View::Usage { catalogs, deleted, used, disk_bytes, .. } => {
                 let mut pruned = catalogs.clone();
                 pruned.namespaces.retain(|name, _| !deleted.contains(name));
                 if let Some(used) = used {
-                    pruned.cluster = prune(&pruned.cluster, &used.everywhere, now);
+                    let budget = budget(catalogs, *disk_bytes);
+                    pruned.cluster = prune(&pruned.cluster, &used.everywhere, budget, now);
                     for (name, catalog) in &mut pruned.namespaces {
                         let none = UsedImages::default();
-                        *catalog =
-                            prune(catalog, used.by_namespace.get(name).unwrap_or(&none), now);
+                        *catalog = prune(
+                            catalog,
+                            used.by_namespace.get(name).unwrap_or(&none),
+                            budget,
+                            now,
+                        );
                     }
                 }
                 if pruned != *catalogs {
+                    let reports = expiries(catalogs, &pruned);
                     plan.push(Action::Write(pruned));
+                    plan.actions.extend(reports);
                 }
                 plan.recheck_after = can_expire(catalogs).then_some(USAGE_INTERVAL);
             }
@@ -119,13 +140,43 @@ fn can_expire(catalogs: &Catalogs) -> bool {
     })
 }
 
-/// Removes expired names, records since when each image is unused, and drops those that have expired.
-fn prune(catalog: &Catalog, used: &UsedImages, now: Timestamp) -> Catalog {
-    let expired = catalog.expired_names(used, now);
+/// The equal share of each catalog that has superseded builds, so that no namespace can displace those of another.
+fn budget(catalogs: &Catalogs, disk_bytes: Option<u64>) -> Budget {
+    let claimants = catalogs.iter().filter(|(_, catalog)| !catalog.superseded_names().is_empty());
+    let shares = claimants.count().max(1);
+    Budget {
+        bytes: disk_bytes.map_or(u64::MAX, |bytes| bytes / DISK_DIVISOR / shares as u64),
+        builds: MAX_BUILDS_OF_CATALOG.min(MAX_BUILDS / shares),
+    }
+}
+
+fn disk_bytes(node: &Node) -> Option<u64> {
+    let capacity = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;
+    Quantity::parse(&capacity.0).ok()?.value().try_into().ok()
+}
+
+/// Reports the names that the remaining catalogs have lost.
+fn expiries(before: &Catalogs, after: &Catalogs) -> Vec<Action> {
+    let mut reports = Vec::new();
+    for (namespace, left) in after.iter() {
+        let old = namespace.map_or(&before.cluster, |name| &before.namespaces[name]);
+        for name in old.names.keys().filter(|name| !left.names.contains_key(*name)) {
+            let namespace = namespace.map(String::from);
+            reports.push(Action::ReportExpiry { namespace, name: name.clone() });
+        }
+    }
+    reports
+}
+
+/// Removes expired names, records which builds are used and since when each image is not, and drops those that have expired.
+fn prune(catalog: &Catalog, used: &UsedImages, budget: Budget, now: Timestamp) -> Catalog {
+    let expired = catalog.expired_names(used, budget, now);
+    let unused_builds = catalog.unused_builds(used);
     let mut pruned = catalog.clone();
     pruned.names.retain(|name, _| !expired.contains(name));
     let named = BTreeSet::from_iter(pruned.names.values());
     pruned.images.retain(|digest, entry| {
+        entry.was_used |= entry.built.is_some() && !unused_builds.contains(digest);
         let is_unused = !named.contains(digest) && !used.contains(digest);
         entry.unused_since = is_unused.then(|| entry.unused_since.unwrap_or(now));
         entry.unused_since.is_none_or(|since| now.duration_since(since) < UNUSED_LIFETIME)
@@ -140,16 +191,20 @@ impl Usage {
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let volumes = spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref());
         let images = containers.map(|c| &c.image).chain(volumes.map(|volume| &volume.reference));
+        self.add_images(object, images.flatten());
+    }
+
+    fn add_images<'a>(&mut self, object: &ObjectMeta, images: impl Iterator<Item = &'a String>) {
         let namespace = object.namespace.clone().unwrap_or_default();
         let in_namespace = self.by_namespace.entry(namespace).or_default();
-        for image in images.flatten() {
+        for image in images {
             in_namespace.add(image);
             self.everywhere.add(image);
         }
     }
 }
 
-/// The images that pods and templates name, including the revisions for a rollback. `None` until all are listed.
+/// The images that pods and templates name, including the revisions and the Compose releases for a rollback. `None` until all are listed.
 fn usage(caches: &Caches) -> Option<Usage> {
     fn listed<K: Cached>(caches: &Caches) -> Option<Vec<Arc<K>>> {
         let store = caches.store::<K>();
@@ -187,6 +242,15 @@ fn usage(caches: &Caches) -> Option<Usage> {
         let template = &one.data.0["spec"]["template"];
         add(&one.metadata, PodTemplateSpec::deserialize(template).ok().as_ref());
     }
+    let releases = caches.labeled::<ConfigMap>(releases::LABEL);
+    for one in releases.is_synced().then(|| releases.list())? {
+        // Any user can create such a ConfigMap, so a malformed one must not keep the builds of others.
+        if let Ok(summary) =
+            serde_json::from_str::<Summary>(annotation(&one.metadata, releases::SUMMARY))
+        {
+            used.add_images(&one.metadata, summary.images.iter());
+        }
+    }
     Some(used)
 }
 
@@ -195,6 +259,7 @@ struct SharedImages {
     maps: Store<ConfigMap>,
     nodes: Store<Node>,
     namespaces: Store<Namespace>,
+    events: Recorder,
 }
 
 /// Runs the controller until the future is dropped.
@@ -223,7 +288,9 @@ pub(crate) async fn start(ctx: Context) {
         if was == is { Vec::new() } else { all_keys() }
     });
     queue.feed(&namespaces, |_: &Change<Namespace>| vec![Key::Usage]);
-    ctx.run(SharedImages { ctx: ctx.clone(), maps, nodes, namespaces }, queue, WORKERS).await;
+    let events = ctx.recorder(NAME);
+    ctx.run(SharedImages { ctx: ctx.clone(), maps, nodes, namespaces, events }, queue, WORKERS)
+        .await;
 }
 
 fn read(maps: &Store<ConfigMap>) -> Option<(Arc<ConfigMap>, Catalogs)> {
@@ -306,7 +373,8 @@ impl Controller for SharedImages {
                     namespace.is_none_or(|found| found.metadata.deletion_timestamp.is_some())
                 };
                 let deleted = catalogs.namespaces.keys().filter(is_deleted).cloned().collect();
-                View::Usage { map, catalogs, deleted, used }
+                let disk_bytes = self.nodes.list().iter().filter_map(|node| disk_bytes(node)).min();
+                View::Usage { map, catalogs, deleted, used, disk_bytes }
             }
             Key::Copies { namespace, digest } => {
                 let catalog = catalogs.get_mut(namespace.as_deref())?;
@@ -337,6 +405,20 @@ impl Controller for SharedImages {
                 }
                 Err(format!("failed to copy the image: {}", failures.join("; ")).into())
             }
+            (_, _, Action::ReportExpiry { namespace, name }) => {
+                let namespace = namespace.unwrap_or_else(|| CONFIG_MAP.0.into());
+                let involved = ObjectReference {
+                    api_version: Some("v1".into()),
+                    kind: Some("Namespace".into()),
+                    namespace: Some(namespace.clone()),
+                    name: Some(namespace),
+                    ..ObjectReference::default()
+                };
+                let message =
+                    format!("Removed the tag {name}, because unused builds exceed their budget");
+                self.events.event_about(involved, EventType::Normal, "BuildExpired", &message);
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
@@ -347,6 +429,8 @@ mod tests {
     use super::*;
     use crate::testing::at;
     use serde_json::from_value;
+
+    const NO_BUDGET: Budget = Budget { bytes: 0, builds: 0 };
 
     fn using(digests: &[&str]) -> UsedImages {
         let mut used = UsedImages::default();
@@ -362,8 +446,13 @@ mod tests {
         let catalogs = Catalogs { namespaces: namespaces.into(), ..Catalogs::default() };
         let by_namespace = ["deleted", "using"].map(|name| (name.into(), using(&["old"]))).into();
         let used = Some(Usage { everywhere: using(&["old"]), by_namespace });
-        let view =
-            View::Usage { map: Arc::default(), catalogs, deleted: vec!["deleted".into()], used };
+        let view = View::Usage {
+            map: Arc::default(),
+            catalogs,
+            deleted: vec!["deleted".into()],
+            used,
+            disk_bytes: None,
+        };
         let actions = Reconciler.reconcile(&view, at(9999)).actions;
         let [Action::Write(pruned)] = &actions[..] else { panic!("{actions:?}") };
         let counts = pruned.namespaces.iter().map(|(name, left)| (&**name, left.images.len()));
@@ -377,12 +466,36 @@ mod tests {
             catalog.publish(digest, &Entry::default(), &["app".to_owned()]);
         }
         let used = using(&["used"]);
-        let marked = prune(&catalog, &used, at(0));
-        assert_eq!(prune(&marked, &used, at(3599)), marked);
-        let expired = prune(&marked, &used, at(3600));
+        let marked = prune(&catalog, &used, NO_BUDGET, at(0));
+        assert_eq!(prune(&marked, &used, NO_BUDGET, at(3599)), marked);
+        let expired = prune(&marked, &used, NO_BUDGET, at(3600));
         assert_eq!(Vec::from_iter(expired.images.keys()), ["named", "used"]);
         let used_again = using(&["used", "superseded"]);
-        assert_eq!(prune(&marked, &used_again, at(3600)), catalog);
+        assert_eq!(prune(&marked, &used_again, NO_BUDGET, at(3600)), catalog);
+    }
+
+    #[test]
+    fn tags_stay_until_their_builds_fill_a_tenth_of_the_smallest_disk() {
+        let mut catalogs = Catalogs::default();
+        for number in 0..12 {
+            let entry = Entry { built: Some(at(number)), layer_bytes: 100, ..Entry::default() };
+            catalogs.cluster.publish(&format!("d{number}"), &entry, &[format!("app:{number}")]);
+        }
+        let actions = |disk_bytes| {
+            let view = View::Usage {
+                map: Arc::default(),
+                catalogs: catalogs.clone(),
+                deleted: Vec::new(),
+                used: Some(Usage::default()),
+                disk_bytes: Some(disk_bytes),
+            };
+            Reconciler.reconcile(&view, at(9999)).actions
+        };
+        assert_eq!(actions(2000), []);
+        assert_eq!(
+            actions(1999)[1..],
+            [Action::ReportExpiry { namespace: None, name: "app:0".into() }]
+        );
     }
 
     #[test]
@@ -390,7 +503,13 @@ mod tests {
         let entry = Entry { unused_since: Some(at(0)), ..Entry::default() };
         let catalog = Catalog { images: [("old".into(), entry)].into(), ..Catalog::default() };
         let catalogs = Catalogs { cluster: catalog, ..Catalogs::default() };
-        let view = View::Usage { map: Arc::default(), catalogs, deleted: Vec::new(), used: None };
+        let view = View::Usage {
+            map: Arc::default(),
+            catalogs,
+            deleted: Vec::new(),
+            used: None,
+            disk_bytes: None,
+        };
         let plan = Reconciler.reconcile(&view, at(9999));
         assert_eq!(plan, Plan { actions: Vec::new(), recheck_after: Some(USAGE_INTERVAL) });
     }

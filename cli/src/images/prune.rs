@@ -2,11 +2,13 @@
 
 use super::Namespaces;
 use super::catalog::{edit, read, stored_catalogs};
-use crate::client::Http;
+use crate::client::{Http, query};
 use crate::context::Context;
 use crate::error::Result;
 use crate::scope::Scope;
+use rkube_api::extensions::compose::releases::{self, Summary};
 use rkube_api::extensions::images::{Catalog, Catalogs, UsedImages};
+use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{containers, list, text};
 use std::collections::BTreeSet;
 
@@ -23,7 +25,7 @@ const POD_SPECS: [(&str, &str, &str); 9] = [
     ("apis/batch/v1", "jobs", "/spec/template/spec"),
 ];
 
-/// Removes the builds that no pod, workload or rollout revision names. Returns their names, or else their digests.
+/// Removes the builds that no pod, workload, rollout revision or Compose release names. Returns their names, or else their digests.
 pub async fn prune(ctx: &Context) -> Result<Vec<String>> {
     let stored = read(ctx).await?;
     let before = stored_catalogs(stored.as_ref())?;
@@ -77,6 +79,13 @@ async fn used_images(http: &Http, scope: &Scope) -> Result<UsedImages> {
                 .filter_map(|volume| volume["image"]["reference"].as_str())
                 .for_each(|image| used.add(image));
         }
+    }
+    let releases = query(&[("labelSelector", releases::LABEL.to_owned())]);
+    let releases =
+        http.get_as(&format!("/api/v1/{namespace}configmaps{releases}"), ACCEPT_METADATA).await?;
+    // Any user can create such a ConfigMap, so a malformed one must not stop the commands of others.
+    for summary in list(&releases["items"]).iter().filter_map(Summary::of).flatten() {
+        summary.images.iter().for_each(|image| used.add(image));
     }
     Ok(used)
 }

@@ -6,7 +6,9 @@ use super::{
 };
 use crate::common::is_terminal;
 use k8s_openapi::api::apps::v1::ReplicaSet;
+use rkube_api::extensions::kept;
 use rkube_api::object::typed::controller_of;
+use rkube_runtime::Pod;
 use std::sync::Arc;
 
 /// Waits until all old pods have terminated, then scales up the new ReplicaSet.
@@ -29,7 +31,11 @@ pub(super) fn recreate(work: &mut Work) {
 fn old_pods_run(work: &Work) -> bool {
     let new = work.new.as_ref().and_then(|set| set.metadata.uid.as_deref());
     let of_old = |owner: &str| Some(owner) != new;
-    let mut pods = work.view.pods.iter().filter(|pod| !is_terminal(pod));
+    // The successor of a pod with kept containers gets its node and its address only after the pod's deletion.
+    let is_leaving = |pod: &Pod| {
+        pod.metadata.deletion_timestamp.is_some() && !kept::controls(&pod.metadata).is_empty()
+    };
+    let mut pods = work.view.pods.iter().filter(|pod| !is_terminal(pod) || is_leaving(pod));
     pods.any(|pod| controller_of(&pod.metadata).is_some_and(|owner| of_old(&owner.uid)))
 }
 

@@ -8,8 +8,10 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use rkube_api::object::typed::is_sidecar;
+use rkube_api::extensions::compose::{CONFIG_HASH, TARGET_PORTS, TargetPorts};
+use rkube_api::object::typed::{find_annotation, is_sidecar};
 use rkube_runtime::Pod;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Whether the pod can be an endpoint: it has an IP and is not terminal.
@@ -68,16 +70,29 @@ pub(crate) fn endpoint(
 /// The Service's ports, resolved for this pod. Named ports that the pod lacks are omitted.
 pub(crate) fn ports(pod: &Pod, service: &Service) -> Vec<EndpointPort> {
     let ports = service.spec.iter().flat_map(|s| s.ports.iter().flatten());
+    let of_version = ports_of_version(pod, service).unwrap_or_default();
     ports
         .filter_map(|port| {
+            let name = port.name.clone().unwrap_or_default();
+            let number = match of_version.get(&name) {
+                Some(number) => number.filter(|number| *number > 0)?.into(),
+                None => number(pod, port)?,
+            };
             Some(EndpointPort {
-                name: Some(port.name.clone().unwrap_or_default()),
-                port: Some(number(pod, port)?),
+                name: Some(name),
+                port: Some(number),
                 protocol: Some(protocol(&port.protocol).into()),
                 app_protocol: port.app_protocol.clone(),
             })
         })
         .collect()
+}
+
+/// The ports that a Compose release has assigned to the pods of this one's version.
+fn ports_of_version(pod: &Pod, service: &Service) -> Option<BTreeMap<String, Option<u16>>> {
+    let annotation = find_annotation(&service.metadata, TARGET_PORTS)?;
+    let mut by_version: TargetPorts = serde_json::from_str(annotation).ok()?;
+    by_version.remove(find_annotation(&pod.metadata, CONFIG_HASH)?)
 }
 
 fn protocol(protocol: &Option<String>) -> &str {
@@ -98,4 +113,26 @@ fn number(pod: &Pod, port: &ServicePort) -> Option<i32> {
         p.name.as_deref() == Some(name) && protocol(&p.protocol) == protocol(&port.protocol)
     })?;
     Some(named.container_port)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn pods_of_a_compose_version_have_their_own_target_ports() {
+        let by_version = json!({"new": {"http": 8081, "admin": null}}).to_string();
+        let service: Service = from_value(json!({
+            "metadata": {"annotations": {TARGET_PORTS: by_version}},
+            "spec": {"ports": [{"name": "http", "port": 8080}, {"name": "admin", "port": 90}]},
+        }))
+        .unwrap();
+        for (version, expected) in [("old", vec![8080, 90]), ("new", vec![8081])] {
+            let pod: Pod =
+                from_value(json!({"metadata": {"annotations": {CONFIG_HASH: version}}})).unwrap();
+            let numbers = ports(&pod, &service).into_iter().filter_map(|port| port.port);
+            assert_eq!(Vec::from_iter(numbers), expected);
+        }
+    }
 }

@@ -97,7 +97,11 @@ impl Reconcile for Reconciler {
         if account.status.start_time.is_none() && !progress.is_suspended() {
             account.status.start_time = Some(seconds(now));
         }
-        let rest = Rest::of_all(progress.active.iter().map(|p| Rest::of_status(p.status.as_ref())));
+        // A completed container stays so while its pod's deletion waits for an unreachable node.
+        let rest_of = |pod: &Arc<Pod>| Rest::of_status(pod.status.as_ref());
+        let leaving = progress.pods.iter().filter(|pod| is_terminating(pod)).map(rest_of);
+        let completed = leaving.filter(|rest| *rest == Some(Rest::Completed));
+        let rest = Rest::of_all(progress.active.iter().map(rest_of).chain(completed));
         let reason = (rest.map_or("Running", Rest::as_str), "");
         conditions::set(&mut account.status, (JOB_EXITED, rest.is_some()), reason, now);
         match outcome {

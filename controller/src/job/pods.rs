@@ -7,6 +7,7 @@ use crate::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::Patch;
+use rkube_api::extensions::kept::{self, Rest};
 use rkube_api::object::typed::{container_statuses, find_annotation};
 use rkube_runtime::Pod;
 use serde_json::{Value, json};
@@ -49,6 +50,21 @@ pub(super) fn failures_before(pod: &Pod) -> (i32, i32) {
     let counted: i32 = count(FAILURE_COUNT);
     let ignored: i32 = count(IGNORED_FAILURE_COUNT);
     (counted.max(0), ignored.max(0))
+}
+
+/// Whether the pod has kept containers.
+pub(super) fn is_kept(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_.starts_with(kept::PREFIX))
+}
+
+pub(super) fn is_disrupted(pod: &Pod) -> bool {
+    pod_condition(pod, "DisruptionTarget").is_some_and(|condition| condition.status == "True")
+}
+
+/// Whether the cluster has removed a pod with kept containers that had not failed, as a drain or a restore does.
+pub(super) fn is_displaced(pod: &Pod) -> bool {
+    is_kept(pod) && is_disrupted(pod) && Rest::of_status(pod.status.as_ref()) != Some(Rest::Failed)
 }
 
 /// When the pod finished: when its last container terminated, or else when it became unready, was deleted or was

@@ -2,12 +2,12 @@
 
 use super::{
     indexes::Indexes,
-    pods::{ended_at, failures_before, index_of, is_tracked},
+    pods::{ended_at, failures_before, index_of, is_displaced, is_disrupted, is_kept, is_tracked},
     policy::{Failure, evaluate},
 };
-use crate::common::{is_active, is_terminating, name, phase, pod_condition, uid};
+use crate::common::{is_active, is_terminating, name, phase, uid};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
-use rkube_api::extensions::kept::{self, Rest};
+use rkube_api::extensions::kept::Rest;
 use rkube_runtime::Pod;
 use std::{
     collections::{HashMap, HashSet},
@@ -115,6 +115,9 @@ impl<'a> Progress<'a> {
     /// Whether the pod's failure is counted, that is, not ignored by the pod failure policy. That of a kept container
     /// happened before whatever ended its pod.
     pub fn counts(&self, pod: &Pod) -> bool {
+        if is_displaced(pod) {
+            return false;
+        }
         Rest::of_status(pod.status.as_ref()) == Some(Rest::Failed)
             || evaluate(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
     }
@@ -197,11 +200,8 @@ impl<'a> Progress<'a> {
 /// The outcome of a pod with kept containers, where their state before its end decides: work that was complete is not
 /// repeated, and a server that exits with 0 when it is evicted is replaced.
 fn end_of_kept(pod: &Pod) -> Option<End> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_.starts_with(kept::PREFIX))?;
-    let is_disrupted = pod_condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True");
     match Rest::of_status(pod.status.as_ref()) {
         Some(Rest::Completed) => Some(End::Succeeded),
-        _ => is_disrupted.then_some(End::Failed),
+        _ => (is_kept(pod) && is_disrupted(pod)).then_some(End::Failed),
     }
 }

@@ -411,9 +411,16 @@ fn pod_with_kept_containers_ends_by_their_state_before_an_eviction() {
         (&exited["type"], &exited["reason"]),
         (&json!("rkube.dev/Exited"), &json!("Failed"))
     );
+    let completed =
+        with(pod("p", "Running"), "/status/conditions", json!([kept("Completed"), evicted]));
+    let leaving = with(completed, "/metadata/deletionTimestamp", json!("1970-01-01T00:00:00Z"));
+    let waiting = view(json!({"podReplacementPolicy": "Failed"}), started(), vec![leaving]);
+    assert_eq!(summarize(plan(&waiting))[0]["record"]["conditions"][0]["reason"], "Completed");
     let ended = |phase, reason| {
         status(phase, json!([kept(reason), evicted]))["uncountedTerminatedPods"].clone()
     };
     assert_eq!(ended("Failed", "Completed"), json!({"succeeded": ["p"]}));
-    assert_eq!(ended("Succeeded", ""), json!({"failed": ["p"]}));
+    assert_eq!(ended("Failed", "Failed"), json!({"failed": ["p"]}));
+    // A server that is evicted has neither completed nor failed.
+    assert_eq!(ended("Succeeded", ""), Value::Null);
 }

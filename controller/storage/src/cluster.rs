@@ -78,6 +78,10 @@ impl Cluster {
         self.user.is_some()
     }
 
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        self.user.as_ref().map(|user| user.name.as_str())
+    }
+
     pub(crate) fn is_administrator(&self) -> bool {
         self.user.as_ref().is_some_and(|user| user.is_administrator)
     }

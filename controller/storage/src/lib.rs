@@ -3,6 +3,7 @@
 //! The member that receives a request executes it ([`serve`]), by sending tasks to nodes. The leader starts scheduled
 //! backups, manages standby copies, and cleans up after members that died in an operation ([`lead`]).
 
+mod activity;
 mod backup;
 mod catalog;
 mod cluster;

@@ -1,5 +1,6 @@
 //! Lists persistent data, with its use and its backups.
 
+use crate::activity;
 use crate::backup::{INHERITED, REJECTED, status_at};
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode, node_of, standby_status};
@@ -9,6 +10,7 @@ use crate::settings;
 use crate::standby::opening;
 use anyhow::Result;
 use futures::StreamExt;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use rkube_api::claims::{LOCAL_NODE, capacity, is_unlimited};
@@ -84,12 +86,15 @@ fn of_claim(
         used_bytes: None,
         unreadable: false,
         lost: node.is_some_and(|node| !inventory.has_node(node)),
+        node_not_ready: node
+            .is_some_and(|node| inventory.has_node(node) && !inventory.is_ready(node)),
         last_backup: status.last_time(),
         problem: status.defect().map(String::from),
         last_verified: status.verification.verified,
         failure: status.failure.map(|failure| failure.message),
         not_covered,
         standby: standby_status(claim),
+        activities: activity::of_claim(claim, inventory.volume_of(claim), Timestamp::now()),
     }
 }
 

@@ -5,7 +5,8 @@ use crate::inventory::Inventory;
 use crate::member::Session;
 use crate::standby::{diverged, opening, promote};
 use crate::{
-    backup, catalog, convert, coverage, deleted, list, previous, relocate, restore, verify,
+    activity, backup, catalog, convert, coverage, deleted, list, previous, relocate, restore,
+    verify,
 };
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
@@ -65,6 +66,20 @@ async fn respond(cluster: Cluster, session: Session, slot: Option<OwnedSemaphore
 
 async fn execute(cluster: &Cluster, request: Request, from_user: &mut Receiver) -> Result<Value> {
     let inventory = &Inventory::read(cluster, &request.namespace).await?;
+    let recorded = activity::Recorded::of(cluster, inventory, &request);
+    let work = dispatch(cluster, inventory, request, from_user);
+    match recorded {
+        Some(recorded) => recorded.during(work).await,
+        None => work.await,
+    }
+}
+
+async fn dispatch(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    request: Request,
+    from_user: &mut Receiver,
+) -> Result<Value> {
     let claim = &request.claim;
     Ok(match request.action {
         Action::List => json!(list::rows(cluster, inventory).await?),

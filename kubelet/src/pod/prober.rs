@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
+use rkube_api::extensions::compose::OTHER_PROTOCOL;
 use rkube_api::uri::authority;
 use rkube_api::version;
 use rkube_cri::{Code, Runtime};
@@ -152,7 +153,9 @@ impl Prober {
         let mut request = get_request(host, port, "/", site_header.as_slice())?;
         *request.method_mut() = http::Method::OPTIONS;
         let stream = dial(host, port).await?;
-        exchange(stream, request).await.map(drop).context("no HTTP response")
+        let Err(error) = exchange(stream, request).await else { return Ok(()) };
+        let is_other_protocol = error.downcast_ref().is_some_and(hyper::Error::is_parse);
+        Err(error.context(if is_other_protocol { OTHER_PROTOCOL } else { "no HTTP response" }))
     }
 
     /// Calls `grpc.health.v1.Health/Check` for a service.

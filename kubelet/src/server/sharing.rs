@@ -52,7 +52,7 @@ async fn route(
             Some(text(StatusCode::OK, ""))
         }
         (Method::GET, ["shared", digest]) => {
-            Some(json(&images.sharing.entry(&copy(images, digest).await?)))
+            Some(json(&images.sharing.measured_entry(&copy(images, digest).await?).await?))
         }
         (Method::PUT, ["shared", digest]) if is_digest(digest) => {
             let entry = read(request).await?;

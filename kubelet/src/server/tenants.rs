@@ -52,7 +52,7 @@ async fn route(
             if !context.builds.tenants.has_built(tenant, digest) {
                 visible_image(shared, tenant, digest).await?;
             }
-            json(&images.sharing.entry(&sharing::copy(images, digest).await?))
+            json(&images.sharing.measured_entry(&sharing::copy(images, digest).await?).await?)
         }
         (Method::PUT, ["images", "shared", digest]) => {
             let image = visible_image(shared, tenant, digest).await?;

@@ -8,7 +8,8 @@ use crate::object::{
 };
 use crate::pod::{self, is_active, is_pending, is_running, ready_since};
 use jiff::{SignedDuration, Timestamp};
-use rkube_api::object::condition;
+use rkube_api::extensions::kept::Control;
+use rkube_api::object::{condition, list, text};
 use rkube_apiserver::plans::{Change, Key, Object, View};
 use rkube_wire::plan::{self, Preemption, Replicas, Unblocked};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -199,9 +200,16 @@ impl<'a> Availability<'a> {
         Availability { outcome, view, min_ready: HashMap::new() }
     }
 
-    /// `None` if the pod is not ready or not active.
+    /// `None` if the pod is not ready, not active, or stopped.
     fn of(&mut self, pod: &Object) -> Option<Timestamp> {
         let pod = (is_active(pod) && is_running(pod)).then(|| object::json(pod))?;
+        // A simulated node starts every container.
+        let mut controls = list(&pod["spec"]["containers"])
+            .iter()
+            .filter_map(|c| Control::of(&pod, text(&c["name"])));
+        if controls.any(|control| control.stopped) {
+            return None;
+        }
         let since = ready_since(&pod)?;
         let seconds = object::controller_of(&pod, &self.outcome.registry).map_or(0, |key| {
             *self.min_ready.entry(key).or_insert_with_key(|key| {

@@ -1,6 +1,6 @@
 //! The kinds that components read as typed structs.
 
-use super::{Caches, Index, Store, Stored, Trimmed, pods};
+use super::{Caches, Index, Selectors, Store, Stored, Trimmed, pods};
 use crate::{ObjectKey, Pod};
 use k8s_openapi::{
     api::{
@@ -37,9 +37,9 @@ pub trait Cached:
     /// The kind's API in a namespace; the namespace is ignored for cluster-scoped kinds.
     fn api(client: kube::Client, namespace: &str) -> Api<Self>;
 
-    /// Feeds a store with the objects that match a field selector. Implemented per kind so that the large JSON decoder
+    /// Feeds a store with the objects that match the selectors. Implemented per kind so that the large JSON decoder
     /// is compiled once, here, and not in every crate that caches the kind.
-    fn watch(caches: &Caches, store: &Store<Self>, field_selector: &str);
+    fn watch(caches: &Caches, store: &Store<Self>, selectors: Selectors);
 
     /// Decodes a response into its trimmed, cached form. Implemented per kind for the same reason.
     fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>>;
@@ -67,8 +67,8 @@ macro_rules! cached {
         }
     };
     (@watch) => {
-        fn watch(caches: &Caches, store: &Store<Self>, field_selector: &str) {
-            caches.watch_typed(store, field_selector);
+        fn watch(caches: &Caches, store: &Store<Self>, selectors: Selectors) {
+            caches.watch_typed(store, selectors);
         }
 
         fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>> {

@@ -92,7 +92,7 @@ struct Shared {
     client: Option<kube::Client>,
     tasks: Tasks,
     /// The typed stores, keyed by type and field selector.
-    typed: Mutex<HashMap<(TypeId, String), Box<dyn Any + Send + Sync>>>,
+    typed: Mutex<HashMap<(TypeId, Selectors), Box<dyn Any + Send + Sync>>>,
     sources: Mutex<HashMap<(String, String), Source>>,
     stop: CancellationToken,
     _stop_on_drop: DropGuard,
@@ -143,7 +143,7 @@ impl Caches {
 
     /// The store of a kind; its watch starts with the first call.
     pub fn store<K: Cached>(&self) -> Store<K> {
-        let (store, is_new) = self.get_or_create("");
+        let (store, is_new) = self.get_or_create(Selectors::default());
         if is_new {
             let kind = (K::group(&()).into_owned(), K::kind(&()).into_owned());
             let source = Source { objects: Arc::new(store.clone()), stop: None };
@@ -155,13 +155,18 @@ impl Caches {
     /// A store of the objects that match a field selector, with a dedicated watch. A component's writes appear in it
     /// only when the watch delivers them.
     pub fn selected<K: Cached>(&self, field_selector: &str) -> Store<K> {
-        self.get_or_create(field_selector).0
+        self.get_or_create(Selectors { fields: field_selector.into(), ..Selectors::default() }).0
+    }
+
+    /// Like [`Caches::selected`], with a label selector.
+    pub fn labeled<K: Cached>(&self, label_selector: &str) -> Store<K> {
+        self.get_or_create(Selectors { labels: label_selector.into(), ..Selectors::default() }).0
     }
 
     /// Returns the store, creating it if needed, and whether it was created.
-    fn get_or_create<K: Cached>(&self, field_selector: &str) -> (Store<K>, bool) {
+    fn get_or_create<K: Cached>(&self, selectors: Selectors) -> (Store<K>, bool) {
         let mut typed = self.shared.typed.lock();
-        let key = (TypeId::of::<K>(), field_selector.to_owned());
+        let key = (TypeId::of::<K>(), selectors.clone());
         let known = typed.get(&key).and_then(|any| any.downcast_ref::<Store<K>>());
         if let Some(store) = known {
             return (store.clone(), false);
@@ -169,14 +174,14 @@ impl Caches {
         let store = Store::<K>::default();
         typed.insert(key, Box::new(store.clone()));
         drop(typed);
-        K::watch(self, &store, field_selector);
+        K::watch(self, &store, selectors);
         (store, true)
     }
 
     /// The store of a kind, if a component has already requested it.
     pub(crate) fn opened<K: Cached>(&self) -> Option<Store<K>> {
         let typed = self.shared.typed.lock();
-        typed.get(&(TypeId::of::<K>(), String::new()))?.downcast_ref::<Store<K>>().cloned()
+        typed.get(&(TypeId::of::<K>(), Selectors::default()))?.downcast_ref::<Store<K>>().cloned()
     }
 
     /// The metadata of a kind's objects: from the kind's store if a component has opened one, else
@@ -212,16 +217,16 @@ impl Caches {
         }
     }
 
-    fn watch_typed<K: Cached>(&self, store: &Store<K>, field_selector: &str) {
+    fn watch_typed<K: Cached>(&self, store: &Store<K>, selectors: Selectors) {
         let Some(client) = &self.shared.client else { return store.replace(Vec::new()) };
         let api = Api::all(client.clone());
-        self.feed(store, api, field_selector, &K::plural(&()), self.shared.stop.clone());
+        self.feed(store, api, selectors, &K::plural(&()), self.shared.stop.clone());
     }
 
     fn watch_metadata(&self, store: &Store<Meta>, resource: &ApiResource, stop: CancellationToken) {
         let Some(client) = &self.shared.client else { return store.replace(Vec::new()) };
         let api = Api::all_with(client.clone(), resource);
-        self.feed(store, api, "", &resource.plural, stop);
+        self.feed(store, api, Selectors::default(), &resource.plural, stop);
     }
 
     /// Feeds a store until `stop` is cancelled. A restarted watch relists.
@@ -229,7 +234,7 @@ impl Caches {
         &self,
         store: &Store<K>,
         api: Api<Trimmed<K>>,
-        field_selector: &str,
+        selectors: Selectors,
         resource: &str,
         stop: CancellationToken,
     ) where
@@ -237,10 +242,10 @@ impl Caches {
     {
         let store = CloseOnDrop(store.clone());
         let name = format!("cache of {resource}");
-        let fields = field_selector.to_owned();
         let resource = resource.to_owned();
         let feed = move || {
-            let objects = ListWatch::decoding(api.clone(), Trimmed::read).fields(&fields);
+            let objects = ListWatch::decoding(api.clone(), Trimmed::read);
+            let objects = objects.fields(&selectors.fields).labels(&selectors.labels);
             let store = store.0.clone();
             let resource = resource.clone();
             async move { match watch::feed(store, objects, &resource).await {} }.boxed()
@@ -253,6 +258,13 @@ impl Caches {
         let tasks = self.shared.tasks.clone();
         tokio::spawn(async move { stop.run_until_cancelled(tasks.supervise(&name, feed)).await });
     }
+}
+
+/// The objects of a kind that a store has. An empty selector matches all.
+#[derive(Clone, Default, Eq, Hash, PartialEq)]
+pub struct Selectors {
+    fields: String,
+    labels: String,
 }
 
 /// Starts or restarts the watch of one store.

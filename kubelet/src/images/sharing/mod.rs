@@ -159,6 +159,13 @@ impl Sharing {
         }
     }
 
+    /// Like [`Self::entry`], with the size by which a build expires.
+    pub async fn measured_entry(&self, target: &Descriptor) -> Result<Entry> {
+        let image = self.store.platform_image(target).await?;
+        let layer_bytes = image.manifest.layers.iter().map(|layer| layer.size).sum();
+        Ok(Entry { layer_bytes, ..self.entry(target) })
+    }
+
     /// Ensures that the node has a copy of an image.
     pub async fn hold(&self, digest: &str, entry: &Entry) -> Result<Descriptor> {
         let _guard = self.locks.acquire(digest).await;

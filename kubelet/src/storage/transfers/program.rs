@@ -173,6 +173,8 @@ fn last_lines(from: impl BufRead, observe: Observer) -> String {
             Ok(JsonError { message }) => message.replace('\n', " "),
             Err(_) => line,
         };
+        // restic reports each of its attempts.
+        lines.retain(|earlier: &String| !earlier.contains(", retrying after "));
         // restic appends Go's stack trace to some errors. Its lines have no spaces.
         if line.contains(' ') {
             lines.push_back(abbreviate(line));
@@ -217,5 +219,12 @@ mod tests {
             .chain(&b"\ntar: Exiting with failure"[..]);
         let error = last_lines(BufReader::new(output), &mut |_| ());
         assert!(error.len() < 3000 && error.ends_with("nnn tar: Exiting with failure"), "{error}");
+    }
+
+    #[test]
+    fn error_omits_the_attempts_before_it() {
+        let output =
+            "Load(a) returned error, retrying after 1s: gone\n".repeat(9) + "Fatal: a is gone\n";
+        assert_eq!(last_lines(output.as_bytes(), &mut |_| ()), "Fatal: a is gone");
     }
 }
