@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use rkube_api::extensions::compose::{
-    ANONYMOUS, BIND, DANGLING, NAME, NAMED, PROJECT, RECORD, REPLICA, SERVICE, SHARED_NETWORK,
-    UPLOAD, URL, VOLUME,
+    ANONYMOUS, BIND, CONFIG_HASH, DANGLING, NAME, NAMED, PROJECT, RECORD, REPLICA, SERVICE,
+    SHARED_NETWORK, UPLOAD, URL, VOLUME,
 };
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
@@ -34,9 +34,6 @@ pub const REQUESTED: &str = "compose.rkube.dev/requested";
 
 /// What stands for the `*` of a wildcard, or for the rest of a path, in the requests that test a route.
 pub const ANY_LABEL: &str = "any-host";
-
-/// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.
-pub const CONFIG_HASH: &str = "compose.rkube.dev/config-hash";
 
 /// The version of the [`WorkloadRecord`] that this crate writes and reads.
 const RECORD_VERSION: u32 = 1;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The objects of a project. Each has `apiVersion`, `kind`, a name and, unless it is the Namespace, a namespace.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub namespace: String,
     /// The objects to apply before any service: the Namespace, then NetworkPolicies and claims.

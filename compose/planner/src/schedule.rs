@@ -46,6 +46,9 @@ impl Planner<'_> {
                 if extension.timezone.is_some() {
                     key.at("timezone").reject("`schedule` is missing");
                 }
+                if extension.timeout.is_some() {
+                    key.at("timeout").reject("`schedule` is missing");
+                }
                 continue;
             };
             match time_zone(zone_name(member)).map(|zone| Schedule::parse(schedule, zone)) {
@@ -56,6 +59,9 @@ impl Planner<'_> {
                     .at("schedule")
                     .reject(format!("expected five fields such as \"0 3 * * *\": {error}")),
                 Some(Ok(_)) => {}
+            }
+            if extension.timeout.is_some_and(|limit| limit.0.is_zero()) {
+                key.at("timeout").reject("expected a time limit such as 30m");
             }
             if members.len() > 1 {
                 key.at("schedule")

@@ -279,10 +279,18 @@ impl Planner<'_> {
         if kind == WorkloadKind::CronJob {
             let times = &first.service.extension;
             pod.hashed_facts.push(json!([times.schedule, times.timezone]).to_string());
+            if let Some(limit) = times.timeout {
+                spec["activeDeadlineSeconds"] = json!(limit.seconds());
+            }
         }
         let config_hash = self.hash(&name, &mut spec, &pod.hashed_facts);
         for (field, value) in update.rolling.iter().flatten() {
             spec[field] = value.clone();
+        }
+        if kind == WorkloadKind::DaemonSet {
+            // As in Docker, all containers are replaced at once.
+            spec["updateStrategy"] =
+                json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "100%"}});
         }
         if let Some(site) = &update.probed_site {
             pod.metadata.annotations.insert(HTTP_PROBE.into(), site.clone());

@@ -22,7 +22,7 @@ use tokio::time::{Instant, Sleep};
 /// because it may be a call of gRPC that lasts.
 const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the proxy reads and discards a request body after the application has stopped reading it.
+/// How long the proxy reads and discards a request body that the application does not read.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type AnyError = Box<dyn Error + Send + Sync>;
@@ -33,17 +33,16 @@ pub struct Upload {
     body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
     /// The headers that annotations set, which the client must not send as trailers either.
     pub reserved: Vec<HeaderName>,
-    is_http1: bool,
     is_timed: bool,
     idle_timer: Option<Pin<Box<Sleep>>>,
-    /// Whether the client has sent a part of the body, and is expected to send more.
+    /// Whether the client is expected to send more. One of HTTP/1 may wait for `100 Continue` before its first part.
     is_in_progress: bool,
 }
 
 impl Upload {
     pub fn new(body: Incoming, is_http1: bool) -> Self {
         let mut upload = Upload::none();
-        upload.is_http1 = is_http1;
+        upload.is_in_progress = !is_http1;
         upload.is_timed = is_http1 || body.size_hint().exact().is_some();
         upload.body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
         upload
@@ -68,7 +67,6 @@ impl Upload {
         Upload {
             body: None,
             reserved: Vec::new(),
-            is_http1: false,
             is_timed: false,
             idle_timer: None,
             is_in_progress: false,
@@ -76,10 +74,10 @@ impl Upload {
     }
 }
 
-/// Closing an HTTP/1 connection with unread data resets it, and the client would miss the response.
+/// Unread data resets an HTTP/1 connection or an HTTP/2 stream, and some clients would miss the response.
 impl Drop for Upload {
     fn drop(&mut self) {
-        let is_abandoned = self.is_http1 && self.is_in_progress && !self.is_end_stream();
+        let is_abandoned = self.is_in_progress && !self.is_end_stream();
         if is_abandoned
             && let Some(mut body) = self.body.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

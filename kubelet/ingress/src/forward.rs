@@ -12,6 +12,7 @@ use http::response::Response;
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use rkube_api::extensions::compose::OTHER_PROTOCOL;
 use rkube_net::services::AppProtocol;
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -156,7 +157,13 @@ pub async fn forward(
                         Some(_) => Failure::Unsent,
                         None => Failure::of(error.error(), Failure::Closed),
                     };
-                    Err((unsent, failure, error.error().to_string()))
+                    let error = error.error();
+                    let text = if error.is_parse() {
+                        format!("{OTHER_PROTOCOL}: {error}")
+                    } else {
+                        error.to_string()
+                    };
+                    Err((unsent, failure, text))
                 }
             }
         };

@@ -77,6 +77,8 @@ impl ClientConnection {
         let client = self.peer.of_request(request.headers(), &settings.trusted_proxies);
         let mut exchange =
             Exchange::new(routing, client, request.method().clone(), request.uri().clone());
+        let is_http1 = request.version() < Version::HTTP_2;
+        let request = request.map(|body| Upload::new(body, is_http1));
         let mut reply = self.route(&mut exchange, request).await;
         exchange.finish(&reply, settings.access_log);
         let mut reservation = exchange.reservation.take();
@@ -90,7 +92,7 @@ impl ClientConnection {
         (reply, reservation)
     }
 
-    async fn route(&self, exchange: &mut Exchange, request: Request<Incoming>) -> Reply {
+    async fn route(&self, exchange: &mut Exchange, request: Request<Upload>) -> Reply {
         let Exchange { routing, client, owner, reservation, .. } = exchange;
         let routing = &*routing;
         if request.method() == Method::CONNECT {
@@ -157,7 +159,7 @@ impl ClientConnection {
         &self,
         balancer: &Running,
         client: &Client,
-        request: Request<Incoming>,
+        request: Request<Upload>,
     ) -> Reply {
         // The client has reused the connection of a known host. The load balancer must terminate TLS itself.
         if self.socket.is_secure {
@@ -173,7 +175,7 @@ impl ClientConnection {
         entry: &Entry,
         client: &Client,
         head: Parts,
-        body: Incoming,
+        body: Upload,
     ) -> Reply {
         let (wanted, target) = entry;
         let filters = &target.action.filters;
@@ -208,7 +210,7 @@ impl ClientConnection {
         routing: &Arc<Routing>,
         (wanted, target): &Entry,
         client: &Client,
-        request: Request<Incoming>,
+        request: Request<Upload>,
     ) -> Reply {
         let Some((backend, running)) = routing.choose(target) else {
             // gRPC clients must see UNAVAILABLE, which they derive from 503.
@@ -237,14 +239,13 @@ impl ClientConnection {
         running: &Running,
         client: &Client,
         delivery: &mut Delivery,
-        mut request: Request<Incoming>,
+        mut request: Request<Upload>,
         edit: impl FnOnce(&mut Parts, &mut Upload) -> http::Result<()>,
     ) -> Reply {
         // Take the upgrade here, or the connection would wait for it.
         let is_upgrade = request.headers().contains_key(UPGRADE);
         let theirs = is_upgrade.then(|| hyper::upgrade::on(&mut request));
-        let (mut head, body) = request.into_parts();
-        let mut upload = Upload::new(body, head.version < Version::HTTP_2);
+        let (mut head, mut upload) = request.into_parts();
         let upgrade = headers::upgrade(&head);
         headers::prepare_request(&mut head, client, upgrade.clone());
         if edit(&mut head, &mut upload).is_err() {

@@ -33,6 +33,7 @@ macro_rules! route {
             Field("max_body", Bytes, Explicit),
             Field("path", String, Explicit),
             Field("port", Int(1, 65535), Optional),
+            Field("protocol", String, Explicit),
             Field("rate_limit", RATE_LIMIT, Explicit),
             Field("redirect", String, Explicit),
             Field("sticky", Bool, Explicit),
@@ -50,6 +51,7 @@ pub const SERVICE: Type = route![
     Field("routes", List(&ROUTE, Replace), Optional),
     Field("schedule", String, Explicit),
     Field("share_ports", Bool, Optional),
+    Field("timeout", Duration, Explicit),
     Field("timezone", String, Optional)
 ];
 

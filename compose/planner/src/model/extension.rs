@@ -15,6 +15,8 @@ pub struct Extension {
     pub routes: Vec<RouteKeys>,
     pub schedule: Option<String>,
     pub timezone: Option<String>,
+    /// The time limit of a scheduled run.
+    pub timeout: Option<Interval>,
     /// Whether the service may move, although it mounts paths of its node.
     pub any_node: bool,
     /// Whether the built-in proxy may take the service's ports, which hides the addresses of its clients.
@@ -27,6 +29,7 @@ pub struct Extension {
 pub struct RouteKeys {
     pub domains: Vec<String>,
     pub port: Option<u16>,
+    pub protocol: Option<String>,
     pub path: Option<String>,
     pub strip_path: bool,
     pub redirect: Option<String>,
@@ -67,12 +70,16 @@ impl RouteKeys {
         let own = self.clone();
         let defaults = defaults.clone();
         let guards = if own.public { RouteKeys::default() } else { defaults.clone() };
+        let has_other_port =
+            own.port.is_some() && defaults.port.is_some() && own.port != defaults.port;
+        let protocol_of_port = if has_other_port { None } else { defaults.protocol };
         let mut headers = defaults.headers;
         headers.retain(|name, _| !own.headers.keys().any(|other| other.eq_ignore_ascii_case(name)));
         headers.extend(own.headers);
         RouteKeys {
             domains: if own.domains.is_empty() { defaults.domains } else { own.domains },
             port: own.port.or(defaults.port),
+            protocol: own.protocol.or(protocol_of_port),
             https: own.https.or(defaults.https),
             users: own.users.or(guards.users),
             auth: own.auth.or(guards.auth),

@@ -2,7 +2,8 @@
 
 use crate::model::route::{Protocol, Route, Target};
 use crate::names;
-use rkube_api::ingress::{extensions, nginx};
+use rkube_api::ingress::extensions::{self, Substitution};
+use rkube_api::ingress::nginx;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -38,7 +39,6 @@ fn forwarding(Route { paths, target, redirects, .. }: &Route) -> BTreeMap<&'stat
         options.insert("use-regex", "true".into());
     }
     if target.stripped.len() > 1 {
-        options.insert("rewrite-target", "$1".into());
         options.insert("x-forwarded-prefix", target.stripped.clone());
     }
     if let Some(bytes) = target.max_body {
@@ -80,13 +80,24 @@ fn access(
     options
 }
 
+/// The changes of the path. Unlike `rewrite-target`, they apply to it as it was sent, so that `%2F` stays.
+fn rewrites(target: &Target) -> Vec<Substitution> {
+    let strip = Substitution {
+        regex: format!("(?i)^{}", target.stripped.replace('.', r"\.")),
+        replacement: String::new(),
+        permanent: false,
+    };
+    let strip = (target.stripped.len() > 1).then_some(strip);
+    strip.into_iter().chain(target.rewrites.iter().cloned()).collect()
+}
+
 /// The annotations of rkube.
 fn own(target: &Target) -> Vec<(&'static str, String)> {
     let all = [
         (extensions::REQUEST_HEADERS, json!(target.request_headers)),
         (extensions::RESPONSE_HEADERS, json!(target.response_headers)),
         (extensions::REDIRECTS, json!(target.url_redirects)),
-        (extensions::REWRITES, json!(target.rewrites)),
+        (extensions::REWRITES, json!(rewrites(target))),
         (extensions::RATE_LIMIT, json!(target.rate_limit)),
         (extensions::COMPRESS, json!(target.compresses)),
         (extensions::FORWARD_AUTH, json!(target.auth.is_some())),

@@ -1,7 +1,7 @@
 //! The routes of `x-rkube`.
 
 use super::rule;
-use crate::model::route::{Dialect, Paths, Route, Target, Tls, rate_limit};
+use crate::model::route::{Dialect, Paths, Protocol, Route, Target, Tls, rate_limit};
 use crate::model::{Extension, RouteKeys};
 use crate::report::Key;
 use std::time::Duration;
@@ -92,9 +92,19 @@ fn target(service: &str, keys: &RouteKeys, key: &Key) -> Target {
     });
     let headers =
         keys.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+    let protocol = match keys.protocol.as_deref() {
+        None | Some("http") => Protocol::Http,
+        Some("https") => Protocol::Https,
+        Some("h2c") => Protocol::H2c,
+        Some(_) => {
+            key.at("protocol").reject("expected `http`, `https`, or `h2c` for gRPC");
+            Protocol::Http
+        }
+    };
     Target {
         service: service.into(),
         port: keys.port,
+        protocol,
         redirect: keys
             .redirect
             .as_deref()

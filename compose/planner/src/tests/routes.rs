@@ -306,7 +306,7 @@ services:
             forward-auth: true
             proxy-body-size: 1048576
             response-headers: {{"server":"","x-frame-options":"SAMEORIGIN"}}
-            rewrite-target: $1
+            rewrites: [{{"regex":"(?i)^/api","replacement":""}}]
             session-cookie-name: rkube-web
             use-regex: true
             x-forwarded-prefix: /api"#
@@ -333,6 +333,19 @@ services:
 }
 
 #[test]
+fn route_names_the_protocol_of_its_container() {
+    for (protocol, expected) in
+        [("h2c", "backend-protocol: GRPC"), ("https", "backend-protocol: HTTPS")]
+    {
+        let plan = planned(&web(&format!(
+            "x-rkube: {{domains: [a.example], port: 80, protocol: {protocol}}}"
+        )));
+        let settings = settings(&plan, "https://a.example");
+        assert!(settings.contains(expected), "{settings}");
+    }
+}
+
+#[test]
 fn mistake_in_a_route_never_opens_it() {
     for (keys, part) in [
         ("users: []", "users of https://a.example are invalid"),
@@ -343,6 +356,7 @@ fn mistake_in_a_route_never_opens_it() {
         ("auth: {url: 'http://web/$$request_uri'}", "expected a URL"),
         ("path: ''", "expected a path"),
         ("path: '/a/*'", "expected a path"),
+        ("protocol: grpc", "`h2c` for gRPC"),
         ("redirect: b.example", "expected a URL"),
         ("rate_limit: {requests: 1, per: 0s}", "expected a period"),
         ("headers: {Content-Length: 1}", "belongs to the connection"),

@@ -26,7 +26,6 @@ use http::header::{
     CONTENT_LENGTH, HOST, LOCATION, RETRY_AFTER, SET_COOKIE, STRICT_TRANSPORT_SECURITY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
-use hyper::body::Incoming;
 use rkube_api::extensions::acme::CHALLENGE_PATH;
 use rkube_api::ingress::nginx::{Options, Template, Variables};
 use rkube_api::ingress::{canonical, has_dot_segment};
@@ -65,7 +64,7 @@ pub async fn serve(
     routing: &Routing,
     (route, rule): (Route, &AnnotatedRule),
     client: &Client,
-    request: Request<Incoming>,
+    request: Request<Upload>,
 ) -> Reply {
     let uri = request.uri().clone();
     let authority = client.host.to_str().unwrap_or_default();
@@ -91,7 +90,7 @@ pub async fn serve(
 }
 
 impl Exchange<'_> {
-    async fn run(&self, request: Request<Incoming>, is_preflight: bool) -> Step<Reply> {
+    async fn run(&self, request: Request<Upload>, is_preflight: bool) -> Step<Reply> {
         let (mut head, body) = request.into_parts();
         let mut edits = Edits::default();
         self.check_host()?;
@@ -127,7 +126,7 @@ impl Exchange<'_> {
     async fn deliver(
         &self,
         running: &Running,
-        request: Request<Incoming>,
+        request: Request<Upload>,
         edits: Edits,
     ) -> Step<Reply> {
         let pinned = self.pinned_endpoint(request.headers(), running);
