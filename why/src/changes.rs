@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::finding::{Change, Finding, Severity};
 use crate::object::ObjectRef;
 use crate::remedy::command;
-use crate::rules::helm;
+use crate::rules::{helm, releases};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{controller, number, text};
@@ -18,6 +18,8 @@ const MAX_OBJECT_DELAY: SignedDuration = SignedDuration::from_mins(30);
 const MAX_CONFIGURATION_DELAY: SignedDuration = SignedDuration::from_hours(24);
 /// Timestamps of objects have whole seconds, and come from several clocks.
 const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
+/// The client that the history names for the writes of `rkubectl compose`.
+const FIELD_MANAGER: &str = "rkubectl-compose";
 const MAX_FIELDS: usize = 5;
 const MAX_SUSPECTS: usize = 3;
 
@@ -34,6 +36,8 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("ClaimInUse", &[]),
     ("FinalizerBlocksDeletion", &[]),
     ("HelmReleasePending", &[]),
+    ("ReleaseUnfinished", &[]),
+    ("NoBackup", &[]),
     ("ServiceLinkConflict", &["enableServiceLinks"]),
     ("StatusUpdateFailed", &[]),
     ("NotificationFailed", &[]),
@@ -66,7 +70,16 @@ pub fn annotate(cluster: &Cluster, mut finding: Finding, with_history: bool) -> 
         finding.managed_by = object.and_then(manager);
     }
     if with_history && kind.namespaced {
-        finding.change = likely_change(cluster, &finding, &path);
+        let edit = likely_change(cluster, &finding, &path);
+        let release = object.and_then(|object| likely_release(cluster, &finding, object));
+        finding.change = match (edit, release) {
+            (Some(edit), Some(release))
+                if edit.is_by_compose || edit.change.time < release.time =>
+            {
+                Some(release)
+            }
+            (edit, release) => edit.map(|edit| edit.change).or(release),
+        };
     }
     if finding.change.is_some() {
         let is_rollback = |command: &String| command.contains(" rollout undo ");
@@ -90,7 +103,27 @@ fn manager(object: &Value) -> Option<String> {
     Some(format!("{}/{}", text(&owner["kind"]).to_lowercase(), text(&owner["name"])))
 }
 
-fn likely_change(cluster: &Cluster, finding: &Finding, path: &str) -> Option<Change> {
+/// A change from the history.
+struct Edit {
+    change: Change,
+    /// Whether it is a part of a release.
+    is_by_compose: bool,
+}
+
+/// The release of a Compose project that shortly precedes a fault.
+fn likely_release(cluster: &Cluster, finding: &Finding, object: &Value) -> Option<Change> {
+    let has_no_causing_field =
+        CAUSING_FIELDS.iter().any(|(code, paths)| *code == finding.code && paths.is_empty());
+    if has_no_causing_field || finding.severity == Severity::Info {
+        return None;
+    }
+    let began = finding.since.unwrap_or(cluster.now());
+    releases::likely_release(cluster, object, |time| {
+        (-CLOCK_TOLERANCE..=MAX_OBJECT_DELAY).contains(&began.duration_since(time))
+    })
+}
+
+fn likely_change(cluster: &Cluster, finding: &Finding, path: &str) -> Option<Edit> {
     let began = finding.since.unwrap_or(cluster.now());
     let since = began.checked_sub(MAX_CONFIGURATION_DELAY).ok();
     let until = (!cluster.is_live()).then(|| cluster.now());
@@ -119,14 +152,16 @@ fn likely_change(cluster: &Cluster, finding: &Finding, path: &str) -> Option<Cha
     if relevant.len() > MAX_FIELDS {
         fields.push(format!("and {} more", relevant.len() - MAX_FIELDS));
     }
-    Some(Change {
+    let is_by_compose = change.author.client == FIELD_MANAGER;
+    let change = Change {
         undo: undo(&history, change, &object),
         object,
         user: change.author.to_string(),
         time: change.time,
         action: change.operation.past_tense().into(),
         fields,
-    })
+    };
+    Some(Edit { change, is_by_compose })
 }
 
 /// The command that reverts a change, and any later ones of its object. Empty if `undo` would fail: the history has no

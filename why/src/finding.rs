@@ -80,7 +80,7 @@ pub struct Change {
     pub object: ObjectRef,
     pub user: String,
     pub time: Timestamp,
-    /// `changed` or `deleted`.
+    /// Such as `changed`. The object follows it.
     pub action: String,
     /// The changed fields, each with its old and new value where the history has them.
     pub fields: Vec<String>,

@@ -1,6 +1,7 @@
 //! Decides whether a service has reached a state, is on its way there, or has failed. Pure.
 
 use super::state::{Container, Snapshot, State, Workload, is_scheduled, last_exit};
+use rkube_api::extensions::compose::OTHER_PROTOCOL;
 use rkube_api::extensions::kept;
 use rkube_api::object::{is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
@@ -39,6 +40,7 @@ const FATAL_REJECTIONS: [&str; 3] = ["violates PodSecurity", "must specify", "is
 const MAX_FAILED_ATTEMPTS: i64 = 2;
 
 const CLOSED_PORT: &str = "does not accept connections on its port";
+pub const PROTOCOL_ADVICE: &str = "set `x-rkube.protocol` to `h2c` for gRPC, or to `https`";
 
 /// A state to wait for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -192,17 +194,13 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
             }
         }
         // A simulated container never exits.
-        (Goal::Completed, State::Running)
-            if container.id().is_some_and(|id| id.starts_with("hollow:")) =>
-        {
-            None
-        }
+        (Goal::Completed, State::Running) if container.is_simulated() => None,
         (Goal::Completed, State::Running) => Some(("has not completed".into(), None)),
         (Goal::Updated, State::Running) if health_limit.is_none() && status["ready"] != true => {
-            Some((CLOSED_PORT.into(), Some(PORT_TIMEOUT)))
+            closed_port(snapshot, container, PORT_TIMEOUT)
         }
         (Goal::Settled { port_timeout }, State::Running) if container.awaits_port() => {
-            Some((CLOSED_PORT.into(), Some(port_timeout)))
+            closed_port(snapshot, container, port_timeout)
         }
         (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
         (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is not healthy"),
@@ -212,6 +210,15 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
             Some(("is not healthy".into(), timeout))
         }
     }
+}
+
+/// Why a running container has not passed the probe of its port.
+fn closed_port(snapshot: &Snapshot<'_>, container: &Container<'_>, timeout: Duration) -> Reason {
+    let warning = container.pod.and_then(|pod| snapshot.warning(pod));
+    if warning.is_some_and(|event| text(&event["message"]).contains(OTHER_PROTOCOL)) {
+        return fatal(format!("responds on its port, but not in HTTP/1; {PROTOCOL_ADVICE}"));
+    }
+    Some((CLOSED_PORT.into(), Some(timeout)))
 }
 
 fn always_restarts(container: &Container<'_>) -> bool {

@@ -3,7 +3,10 @@
 //! The crates `rkube-compose-loader` and `rkube-compose-planner` turn the files into objects. Here, [`state`],
 //! [`conditions`] and [`rollout::decide`] are pure: they compare those objects with the cluster's. [`rollout`] and [`lifecycle`]
 //! execute the result, and wait on the watches of a [`tracker::Tracker`]. [`docker`] offers Docker's commands on top of them.
+//!
+//! A command changes a project only while it holds its [`lock`], and records the result as a [`release`].
 
+mod applied;
 mod args;
 mod binds;
 mod commands;
@@ -11,6 +14,7 @@ mod conditions;
 pub mod docker;
 mod file_sync;
 mod lifecycle;
+mod lock;
 mod mounted_volumes;
 mod names;
 mod node_paths;
@@ -20,6 +24,7 @@ mod own_settings;
 mod ports;
 mod project;
 mod readable;
+mod release;
 mod reread;
 mod rollout;
 mod route_tests;
@@ -42,7 +47,7 @@ pub use project::service_names;
 pub use shadow::shadow_global_flags;
 
 use args::{PlanVerb, Verb, VolumeVerb};
-use commands::{config, control, cp, down, exec, images, inspect, logs, ps, run, up};
+use commands::{config, control, cp, down, exec, images, inspect, logs, ps, releases, run, up};
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
 use rkube_cli::simulation::Simulation;
@@ -68,7 +73,10 @@ pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
         Verb::Kill(args) => control::kill(ctx, flags, args).await,
         Verb::Wait(args) => control::wait(ctx, flags, args).await,
         Verb::Create(args) => up::up(ctx, flags, &args.into()).await,
+        Verb::Scale(args) if args.deployed => up::scale_deployed(ctx, flags, args).await,
         Verb::Scale(args) => up::up(ctx, flags, &args.into()).await,
+        Verb::Releases(args) => releases::list(ctx, flags, args).await,
+        Verb::Rollback(args) => releases::rollback(ctx, flags, args).await,
         Verb::Cp(args) => cp::cp(ctx, flags, args).await,
         Verb::Top(services) => inspect::top(ctx, flags, &services.names).await,
         Verb::Stats(args) => inspect::stats(ctx, flags, args).await,

@@ -1,11 +1,13 @@
 //! Applies and prunes the objects around the workloads, and keeps commands away from objects of other owners.
 
+use super::applied::{is_as_applied, stamped};
 use super::args::ProjectFlags;
 use super::binds;
 use super::mounted_volumes;
 use super::own_settings;
 use super::project::Deployed;
-use super::rollout::decide::{counterpart, reference, unused};
+use super::release::Retention;
+use super::rollout::decide::{reference, unused};
 use super::session::{Session, kind_named, kind_of};
 use super::state::pod_of;
 use super::tracker::Tracker;
@@ -20,16 +22,12 @@ use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::{External, external_claim, labels, names};
 use rkube_why::remedy::command;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The kinds of a project's objects that the tracker does not watch.
 pub const SUPPORTING_KINDS: [Kind; 5] =
     [kinds::SECRET, kinds::CONFIG_MAP, kinds::NETWORK_POLICY, kinds::INGRESS, kinds::CLAIM];
-
-/// An annotation with a hash of the object as it was last applied, so that an unchanged object needs no request.
-pub const APPLIED_HASH: &str = "compose.rkube.dev/applied-hash";
 
 /// What is known about the project's namespace.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -196,10 +194,11 @@ pub fn needs_storage_class(object: &Value) -> bool {
 
 /// The planned objects that are missing or differ, each with its hash. An existing claim is never changed.
 pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
+    let existing = BTreeMap::from_iter(existing.iter().map(|object| (reference(object), object)));
     let mut changed = Vec::new();
     for object in planned {
-        let hash = rkube_api::hex(&Sha256::digest(object.to_string()));
-        match counterpart(existing, object) {
+        let object = stamped(object);
+        match existing.get(&reference(&object)) {
             Some(live) if is_terminating(live) => {
                 let shown = rkube_why::object::shown(live);
                 return Err(Error::msg(format!(
@@ -207,12 +206,8 @@ pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
                 )));
             }
             Some(live) if live["kind"] == kinds::CLAIM.name => {}
-            Some(live) if find_annotation(live, APPLIED_HASH) == Some(&hash) => {}
-            _ => {
-                let mut object = object.clone();
-                object["metadata"]["annotations"][APPLIED_HASH] = json!(hash);
-                changed.push(object);
-            }
+            Some(live) if is_as_applied(live, &object) => {}
+            _ => changed.push(object),
         }
     }
     Ok(changed)
@@ -272,7 +267,22 @@ pub async fn await_removal(
     Ok(())
 }
 
-/// Deletes the objects that [`unused`] selects among `existing` and the tracker's Services.
+/// The objects among `existing` and the tracker's Services that are [`unused`], and that no release needs.
+pub fn prunable(
+    tracker: &Tracker,
+    existing: &[Value],
+    planned: &[Value],
+    current: &BTreeSet<&str>,
+) -> Result<Vec<Value>> {
+    let retention = Retention::of(existing);
+    tracker.read(|snapshot| {
+        let candidates =
+            existing.iter().chain(snapshot.services()).filter(|object| !retention.keeps(object));
+        unused(candidates, planned, current, snapshot).into_iter().cloned().collect()
+    })
+}
+
+/// Deletes the objects that are [`prunable`].
 pub async fn prune(
     session: &Session<'_>,
     tracker: &Tracker,
@@ -292,15 +302,18 @@ pub async fn prune_where(
     current: &BTreeSet<&str>,
     is_candidate: impl Fn(&Value) -> bool,
 ) -> Result<()> {
-    let unused = tracker.read(|snapshot| {
-        let candidates =
-            existing.iter().chain(snapshot.services()).filter(|object| is_candidate(object));
-        Vec::from_iter(unused(candidates, planned, current, snapshot).into_iter().cloned())
-    })?;
+    let mut unused = prunable(tracker, existing, planned, current)?;
+    unused.retain(is_candidate);
     let (routes, others) = split_routes(&unused);
+    remove_routes(session, routes).await?;
+    session.delete_all(others).await
+}
+
+/// Deletes routes, except those that have guards of the user.
+pub async fn remove_routes(session: &Session<'_>, routes: Vec<&Value>) -> Result<()> {
     for route in routes.into_iter().filter(|route| own_settings::release(session, route)) {
         session.delete_all([route]).await?;
         session.report("Route", find_annotation(route, labels::URL).unwrap_or_default(), "Removed");
     }
-    session.delete_all(others).await
+    Ok(())
 }

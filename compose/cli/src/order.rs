@@ -59,11 +59,11 @@ pub fn predecessors(workloads: &[OwnedWorkload], direction: Direction) -> Vec<Ve
 
 /// Runs an operation for the index of each workload, as soon as it has succeeded for the workload's predecessors. The
 /// first error cancels the others.
-pub async fn in_order(
+pub async fn in_order<T>(
     workloads: &[OwnedWorkload],
     direction: Direction,
-    operation: impl AsyncFn(usize) -> Result<()>,
-) -> Result<()> {
+    operation: impl AsyncFn(usize) -> Result<T>,
+) -> Result<Vec<T>> {
     let done = watch::Sender::new(BTreeSet::new());
     let done = &done;
     let operation = &operation;
@@ -79,7 +79,7 @@ pub async fn in_order(
         }
         result
     });
-    try_join_all(operations).await.map(drop)
+    try_join_all(operations).await
 }
 
 /// Extends `selected` with the `candidates` that are related to a selected workload, directly or indirectly.

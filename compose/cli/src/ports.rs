@@ -1,7 +1,7 @@
 //! Published ports: conflicts, their release while a service is stopped, and the addresses at which they answer.
 
+use super::applied::APPLIED_HASH;
 use super::args::{PortArgs, ProjectFlags};
-use super::objects::APPLIED_HASH;
 use super::project::Deployed;
 use super::session::{Session, label, typed};
 use super::state::{Container, OwnedWorkload, Snapshot, State};
@@ -45,21 +45,27 @@ pub struct Holder {
     pub can_share: bool,
 }
 
-fn is_balancer(service: &Value) -> bool {
+pub fn is_balancer(service: &Value) -> bool {
     service["spec"]["type"] == "LoadBalancer"
+}
+
+/// Whether a Service publishes ports, or did until its workload was stopped.
+pub fn is_publishing(service: &Value) -> bool {
+    is_balancer(service) || find_annotation(service, RELEASED_SPEC).is_some()
 }
 
 fn ingress(service: &Value) -> &[Value] {
     list(&service["status"]["loadBalancer"]["ingress"])
 }
 
-fn ports_of(service: &Value) -> impl Iterator<Item = (u16, Protocol)> {
-    list(&service["spec"]["ports"]).iter().filter_map(|port| {
-        Some((
-            u16::deserialize(&port["port"]).ok()?,
-            Protocol::deserialize(&port["protocol"]).ok()?,
-        ))
-    })
+/// The number and the protocol of an entry of a Service's `ports`.
+pub fn port_of(entry: &Value) -> Option<(u16, Protocol)> {
+    let protocol = Option::deserialize(&entry["protocol"]).ok()?.unwrap_or(Protocol::Tcp);
+    Some((u16::deserialize(&entry["port"]).ok()?, protocol))
+}
+
+pub fn ports_of(service: &Value) -> impl Iterator<Item = (u16, Protocol)> {
+    list(&service["spec"]["ports"]).iter().filter_map(port_of)
 }
 
 /// Whether a load balancer has its ports, and gets an address with its first ready pod.

@@ -1,6 +1,7 @@
 //! Finds the project that a command refers to: in its files, or by name in the cluster.
 
 use super::args::ProjectFlags;
+use super::lock::{self, Hold};
 use super::session::Session;
 use super::state::{OwnedWorkload, State};
 use super::tracker::Tracker;
@@ -214,6 +215,26 @@ fn access_of(file: &str) -> std::io::Result<Option<FileAccess>> {
     Ok(owner.map(|owner| FileAccess { mode, owner }))
 }
 
+/// The name of the project that a command refers to, and its files unless only the name was given.
+pub fn identify(flags: &ProjectFlags) -> Result<(String, Option<Project>)> {
+    let options = options(flags, &[])?;
+    let has_only_name = flags.project_name.is_some() && flags.file.is_empty();
+    let project = (!has_only_name).then(|| loader::load(&options, &Disk));
+    Ok(match project {
+        Some(Ok(project)) => (project.name.clone(), Some(project)),
+        // A file with an error is reported, but COMPOSE_PROJECT_NAME needs no file.
+        Some(Err(error)) if error.location.is_some() || !flags.file.is_empty() => {
+            return Err(invalid(error));
+        }
+        // No file or variable can override the name, so none is read.
+        None if flags.env_file.is_empty() && flags.project_name.as_deref() != Some("") => {
+            let options = Options { environment: Default::default(), ..options };
+            (loader::project_name(&options, &Memory::default()).map_err(invalid)?, None)
+        }
+        _ => (loader::project_name(&options, &Disk).map_err(invalid)?, None),
+    })
+}
+
 /// A running container.
 pub struct Running {
     /// Docker's name for it.
@@ -239,24 +260,35 @@ impl<'a> Deployed<'a> {
         flags: &'a ProjectFlags,
         services: &[String],
     ) -> Result<Self> {
-        let options = options(flags, services)?;
-        let has_only_name = flags.project_name.is_some() && flags.file.is_empty();
-        let project = (!has_only_name)
-            .then(|| loader::load(&Options { services: Vec::new(), ..options.clone() }, &Disk));
-        let (name, project) = match project {
-            Some(Ok(project)) => (project.name.clone(), Some(project)),
-            // A file with an error is reported, but COMPOSE_PROJECT_NAME needs no file.
-            Some(Err(error)) if error.location.is_some() || !flags.file.is_empty() => {
-                return Err(invalid(error));
-            }
-            // No file or variable can override the name, so none is read.
-            None if flags.env_file.is_empty() && flags.project_name.as_deref() != Some("") => {
-                let options = Options { environment: Default::default(), ..options };
-                (loader::project_name(&options, &Memory::default()).map_err(invalid)?, None)
-            }
-            _ => (loader::project_name(&options, &Disk).map_err(invalid)?, None),
-        };
+        let (name, project) = identify(flags)?;
         let session = Session::new(ctx, flags, &name).await?;
+        Self::read(session, project, services).await
+    }
+
+    /// Like [`Deployed::find`], after taking the project's lock for a command such as `down`.
+    pub async fn find_locked(
+        ctx: &'a Context,
+        flags: &'a ProjectFlags,
+        services: &[String],
+        command: &str,
+    ) -> Result<(Self, Option<Hold>)> {
+        let (name, project) = identify(flags)?;
+        let session = Session::new(ctx, flags, &name).await?;
+        let hold = Hold::acquire(&session, command).await?;
+        match Self::read(session, project, services).await {
+            Ok(deployed) => Ok((deployed, hold)),
+            Err(error) => {
+                let session = Session::new(ctx, flags, &name).await?;
+                lock::complete(&session, hold, async { Err(error) }).await
+            }
+        }
+    }
+
+    async fn read(
+        session: Session<'a>,
+        project: Option<Project>,
+        services: &[String],
+    ) -> Result<Self> {
         let tracker = Tracker::start(&session).await?;
         let workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
         for name in services {

@@ -1,8 +1,10 @@
 //! Asks the nodes whether their proxies get a response through a route.
 
+use super::conditions::PROTOCOL_ADVICE;
 use super::session::{Session, label};
 use super::state::{Snapshot, State};
 use futures::future::join_all;
+use rkube_api::extensions::compose::OTHER_PROTOCOL;
 use rkube_api::ingress::{CLOSED_PORTS, EXCLUDED};
 use rkube_api::object::{find_annotation, is_node_unreachable, name, text};
 use rkube_wire::routes::{RouteOutcome, RouteTest};
@@ -27,7 +29,7 @@ pub enum Verdict {
     Failed(String),
     /// The user may not run such a test.
     Forbidden(String),
-    /// The API server or the node has no such test, as in version 0.2.0.
+    /// The node is simulated.
     Unsupported,
 }
 
@@ -67,6 +69,11 @@ impl Verdict {
                 "it belongs to an Ingress of another namespace, or to a Gateway".into()
             }
             Verdict::Tested(RouteOutcome::NoEndpoints) => "no container is ready".into(),
+            Verdict::Tested(RouteOutcome::Unanswered { cause })
+                if cause.contains(OTHER_PROTOCOL) =>
+            {
+                format!("the service responds, but not in HTTP/1; {PROTOCOL_ADVICE}")
+            }
             Verdict::Tested(RouteOutcome::Unanswered { cause }) => {
                 format!("the service does not respond ({cause})")
             }

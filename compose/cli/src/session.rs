@@ -1,6 +1,7 @@
 //! One project in one namespace: requests for its objects, and progress output.
 
 use super::args::{Ansi, ProjectFlags};
+use rkube_api::extensions::fence::Fence;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{find_annotation, name, text, uid};
@@ -9,11 +10,12 @@ use rkube_cli::build::Progress;
 use rkube_cli::client::{Http, PatchType, escape};
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result, found};
+use rkube_cli::platform::interrupted;
 use rkube_cli::simulation::Simulation;
 use rkube_compose_planner::{labels, names};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use tokio::sync::RwLock;
 
 pub const FIELD_MANAGER: &str = "rkubectl-compose";
@@ -58,6 +60,10 @@ pub struct Session<'a> {
     pub simulation: Option<&'a Simulation<'a>>,
     /// Shared while a workload is removed and created again. An interrupted command acquires it before it exits.
     pub replacements: RwLock<()>,
+    /// Held during a rollout, which handles an interrupt itself. See [`Session::interrupted`].
+    pub rollout: tokio::sync::Mutex<()>,
+    /// Set while the session holds the project's lock.
+    fence: Mutex<Option<Fence>>,
 }
 
 impl<'a> Session<'a> {
@@ -73,7 +79,29 @@ impl<'a> Session<'a> {
             namespace,
             simulation: None,
             replacements: RwLock::default(),
+            rollout: tokio::sync::Mutex::default(),
+            fence: Mutex::default(),
         })
+    }
+
+    /// The same session for a context that is the copy of a plan.
+    pub fn simulating(self, simulation: &'a Simulation<'a>) -> Self {
+        Session { simulation: Some(simulation), ..self }
+    }
+
+    pub fn set_fence(&self, fence: Option<Fence>) {
+        *self.fence.lock().expect("no panic") = fence;
+    }
+
+    /// The client for writes. The server rejects them if the session has lost the project's lock.
+    pub fn writer(&self) -> Http {
+        self.http.with_fence(self.fence.lock().expect("no panic").clone())
+    }
+
+    /// Resolves after an interrupt, once a rollout that is in progress has ended.
+    pub async fn interrupted(&self) {
+        interrupted().await;
+        drop(self.rollout.lock().await);
     }
 
     /// The real cluster, whose nodes have the images and the files.
@@ -130,25 +158,26 @@ impl<'a> Session<'a> {
 
     pub async fn create(&self, object: &Value) -> Result<Value> {
         let collection = kind_of(object)?.collection(&self.namespace);
-        self.http.post(&format!("{collection}?fieldManager={FIELD_MANAGER}"), object).await
+        self.writer().post(&format!("{collection}?fieldManager={FIELD_MANAGER}"), object).await
     }
 
     /// Creates or updates an object with server-side apply.
     pub async fn apply(&self, object: &Value) -> Result<Value> {
         let path = format!("{}?fieldManager={FIELD_MANAGER}&force=true", self.path_of(object)?);
-        self.http.patch(&path, PatchType::Apply, object).await
+        self.writer().patch(&path, PatchType::Apply, object).await
     }
 
     /// Sends a merge patch, unless the object is gone. It never changes a later object of the same name.
     pub async fn patch(&self, object: &Value, mut patch: Value) -> Result<Option<Value>> {
         patch["metadata"]["uid"] = uid(object).into();
-        found(self.http.patch(&self.path_of(object)?, PatchType::Merge, &patch).await)
+        let path = format!("{}?fieldManager={FIELD_MANAGER}", self.path_of(object)?);
+        found(self.writer().patch(&path, PatchType::Merge, &patch).await)
     }
 
     /// Deletes an object, unless it is gone. It never deletes a later object of the same name.
     pub async fn delete_with(&self, object: &Value, mut options: Value) -> Result<()> {
         options["preconditions"]["uid"] = uid(object).into();
-        match self.http.delete(&self.path_of(object)?, &options).await {
+        match self.writer().delete(&self.path_of(object)?, &options).await {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
             _ => Ok(()),
         }

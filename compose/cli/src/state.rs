@@ -2,7 +2,9 @@
 
 use super::session::label;
 use jiff::Timestamp;
+use rkube_api::extensions::annotations;
 use rkube_api::extensions::compose::workload_of;
+use rkube_api::extensions::images::{digest_of, pod_reference};
 use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_api::object::{
     condition, find_annotation, is_finished, is_node_unreachable, is_terminating, list, name,
@@ -10,8 +12,10 @@ use rkube_api::object::{
 };
 use rkube_cli::RESTARTED_AT;
 use rkube_compose_planner::labels::{self, ServiceRecord, WorkloadRecord};
+use rkube_compose_planner::model::Condition;
 use rkube_compose_planner::names;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The label with the index of a Job's pod, from 0.
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -83,6 +87,11 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     pub fn is_one_off(&self) -> bool {
         self.value()["kind"] == "Pod"
+    }
+
+    /// Whether its controller replaces the pods after a change of the template.
+    pub fn has_controller_for_updates(&self) -> bool {
+        self.value()["kind"] == "Deployment" || self.is_global()
     }
 
     /// Whether a new version starts before the old one stops.
@@ -205,6 +214,17 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
             &json!({"metadata": {"annotations": annotations}, "spec": spec}),
         );
         Workload { object, record }
+    }
+
+    /// A manifest of the workload as it is, without what its controller has added.
+    pub fn manifest(&self) -> OwnedWorkload {
+        let has_replicas = !self.is_global() && !self.has_schedule();
+        let mut manifest =
+            self.definition(if has_replicas { self.replicas() } else { self.record.replicas });
+        if let Some(annotations) = manifest.object["metadata"]["annotations"].as_object_mut() {
+            annotations.retain(|key, _| !annotations::is_status(key));
+        }
+        manifest
     }
 
     /// Docker's name of one of the workload's containers.
@@ -337,6 +357,14 @@ impl<'a> Snapshot<'a> {
         workload.is_suspended() || workload.has_ended_index() || has_ended || has_lost_pod
     }
 
+    /// Whether a workload is a migration that runs. See [`awaited_services`].
+    pub fn is_migrating(&self, workload: &Workload<&'a Value>, awaited: &BTreeSet<&str>) -> bool {
+        let mut containers = self.containers(workload).into_iter();
+        workload.is_job()
+            && containers
+                .any(|c| awaited.contains(c.service.name.as_str()) && c.state() == State::Running)
+    }
+
     /// Whether a rolling update has failed or was interrupted, so that pods of an earlier version still run.
     pub fn has_outdated_pods(&self, workload: &Workload<&'a Value>) -> bool {
         let mut pods = self.replicas(workload).into_iter().flatten();
@@ -403,6 +431,16 @@ impl<'a> Snapshot<'a> {
         let events = events.filter(|event| event["involvedObject"]["uid"] == uid(object));
         events.max_by_key(|event| text(&event["lastTimestamp"]))
     }
+}
+
+/// The services for whose completion some workloads wait.
+pub fn awaited_services<'a>(
+    dependents: impl Iterator<Item = &'a OwnedWorkload>,
+) -> BTreeSet<&'a str> {
+    let dependencies = dependents.flat_map(|workload| &workload.owner().depends_on);
+    let awaited =
+        dependencies.filter(|(_, dependency)| dependency.condition == Condition::Completed);
+    awaited.map(|(name, _)| name.as_str()).collect()
 }
 
 /// A pod, or the pod template of a workload.
@@ -496,9 +534,35 @@ impl<'a> Container<'a> {
         self.pod.map_or(&Value::Null, |pod| container_status(pod, &self.service.container))
     }
 
+    /// The image that the container has: by its name in the project, unless its pod has another one.
+    pub fn image(&self) -> &'a str {
+        let recorded = self.service.image.as_str();
+        let Some(pod) = self.pod else { return recorded };
+        let mut specs = list(&pod["spec"]["containers"]).iter();
+        let Some(spec) = specs.find(|spec| spec["name"] == self.service.container) else {
+            return recorded;
+        };
+        let actual = text(&spec["image"]);
+        let without_digest = |image: &'a str| image.split('@').next();
+        let is_build =
+            digest_of(actual).is_some_and(|digest| actual == pod_reference(Some(recorded), digest));
+        // The reference of a build has no tag, so only the pod's version shows whether the name is its own.
+        let is_recorded_build = is_build && self.workload.is_current(pod);
+        if is_recorded_build || without_digest(actual) == without_digest(recorded) {
+            recorded
+        } else {
+            actual
+        }
+    }
+
     /// The runtime's ID, which changes with each restart.
     pub fn id(&self) -> Option<&'a str> {
         self.status()["containerID"].as_str()
+    }
+
+    /// Whether a simulated node has the container.
+    pub fn is_simulated(&self) -> bool {
+        self.id().is_some_and(|id| id.starts_with("hollow:"))
     }
 
     /// The pod, unless it is ending.

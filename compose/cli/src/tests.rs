@@ -6,6 +6,7 @@ use super::commands::{ps, up};
 use super::conditions::{Goal, obstacle};
 use super::objects::changed;
 use super::order::{Direction, predecessors};
+use super::release::Contents;
 use super::rollout::conflicts;
 use super::rollout::decide::{Action, Recreate, is_deletable_volume, reference, steps, unused};
 use super::state::{OwnedWorkload, Snapshot, Workload};
@@ -41,6 +42,14 @@ fn objects(file: &str) -> Vec<Value> {
 
 pub fn workloads(file: &str) -> Vec<OwnedWorkload> {
     objects(file).into_iter().filter_map(|object| Workload::new(object).ok()).collect()
+}
+
+/// The objects of a file that a release would record.
+pub fn contents(file: &str) -> Contents {
+    let is_supporting =
+        |object: &Value| object["kind"] != "Namespace" && Workload::new(object).is_err();
+    let supporting = Vec::from_iter(objects(file).into_iter().filter(is_supporting));
+    Contents::default().after(workloads(file), &supporting, &[], &BTreeSet::new())
 }
 
 /// The only workload of a file, with a merge patch.

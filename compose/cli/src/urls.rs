@@ -3,12 +3,13 @@
 use super::args::WaitFlags;
 use super::conditions::PORT_TIMEOUT;
 use super::ports::Forwarded;
+use super::rollout::Planned;
 use super::route_tests::{Testers, Verdict};
-use super::session::Session;
+use super::session::{Session, label};
 use super::state::Snapshot;
 use super::tracker::Tracker;
 use super::wait::{REPORT_DELAY, findings};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use rkube_api::extensions::acme::{self, Status};
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name, number, text};
@@ -32,8 +33,20 @@ const ANY_HOST: &str = "any-host.invalid";
 /// How long `up` waits for new certificates.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(45);
 
-fn host(ingress: &Value) -> &str {
+pub fn host(ingress: &Value) -> &str {
     text(&ingress["spec"]["rules"][0]["host"])
+}
+
+/// The path of a route's URL, with its leading slash.
+pub fn path(ingress: &Value) -> String {
+    let url = find_annotation(ingress, labels::URL).unwrap_or_default();
+    format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default())
+}
+
+/// The name and the port of a route's Service.
+pub fn backend(ingress: &Value) -> (&str, u16) {
+    let backend = &ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"];
+    (text(&backend["name"]), u16::try_from(number(&backend["port"]["number"])).unwrap_or_default())
 }
 
 pub fn is_secure(ingress: &Value) -> bool {
@@ -47,7 +60,7 @@ pub fn is_secure(ingress: &Value) -> bool {
 pub async fn report(
     session: &Session<'_>,
     tracker: &Tracker,
-    plan: &Plan,
+    planned: &Planned,
     wait: WaitFlags,
     began: Instant,
 ) -> Result<()> {
@@ -60,17 +73,11 @@ pub async fn report(
         None if wait.wait => now + PORT_TIMEOUT,
         None => now + DETACHED_ROUTE_TIMEOUT,
     };
-    let mut routes = Vec::new();
-    for service in &plan.services {
-        let ingresses =
-            service.objects.iter().filter(|object| object["kind"] == kinds::INGRESS.name);
-        routes.extend(ingresses.map(|ingress| Route { service: &service.record.name, ingress }));
-    }
-    let results = join_all(
-        routes
-            .iter()
-            .map(|route| route.publish(session, tracker, route.test(plan), wait, deadline)),
-    );
+    let routes = routes_among(&planned.supporting, planned);
+    let results =
+        join_all(routes.iter().map(|route| {
+            route.publish(session, tracker, route.test(&planned.plan), wait, deadline)
+        }));
     Error::collect(results.await.into_iter().filter_map(Result::err).collect())?;
     let mut secured = BTreeMap::new();
     for route in
@@ -79,6 +86,41 @@ pub async fn report(
         secured.entry(host(route.ingress)).or_insert(route.ingress);
     }
     if secured.is_empty() { Ok(()) } else { report_certificates(session, &secured).await }
+}
+
+/// Waits until the nodes serve some routes that were just applied. [`report`] names the cause if they do not.
+pub async fn await_nodes(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    planned: &Planned,
+    applied: &[Value],
+) -> Result<()> {
+    let deadline = Instant::now() + DETACHED_ROUTE_TIMEOUT;
+    let routes = routes_among(applied, planned);
+    let tests = routes.iter().map(async |route| {
+        let test = route.test(&planned.plan);
+        if let Some(testers) =
+            tracker.read(|s| Testers::choose(s, route.service, test.is_secure))?
+        {
+            testers.run(session, &test, deadline).await;
+        }
+        Ok::<_, Error>(())
+    });
+    try_join_all(tests).await.map(drop)
+}
+
+fn routes_among<'a>(objects: &'a [Value], planned: &'a Planned) -> Vec<Route<'a>> {
+    let route = |ingress: &'a Value| {
+        let mut workloads = planned.workloads.iter();
+        let workload =
+            workloads.find(|workload| label(ingress, labels::SERVICE) == Some(workload.name()))?;
+        Some(Route { service: &workload.owner().name, ingress })
+    };
+    objects
+        .iter()
+        .filter(|object| object["kind"] == kinds::INGRESS.name)
+        .filter_map(route)
+        .collect()
 }
 
 /// A planned Ingress, and the service that owns the pods behind it.
@@ -171,21 +213,20 @@ impl Route<'_> {
 
     /// A request that this route receives, rather than one for an exact path.
     fn test(&self, plan: &Plan) -> RouteTest {
-        let url = find_annotation(self.ingress, labels::URL).unwrap_or_default();
         let host = host(self.ingress);
-        let mut path = format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default());
+        let mut path = path(self.ingress);
         if !has_exact_path(self.ingress) && plan.exact_paths.contains(&(host.into(), path.clone()))
         {
             path += labels::ANY_LABEL;
         }
-        let backend = &self.ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"];
+        let (service, port) = backend(self.ingress);
         RouteTest {
             is_secure: is_secure(self.ingress),
             host: if host.is_empty() { ANY_HOST } else { host }.replacen('*', labels::ANY_LABEL, 1),
             path,
             ingress: name(self.ingress).into(),
-            service: text(&backend["name"]).into(),
-            port: u16::try_from(number(&backend["port"]["number"])).unwrap_or_default(),
+            service: service.into(),
+            port,
         }
     }
 }

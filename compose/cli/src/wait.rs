@@ -2,7 +2,7 @@
 
 use super::conditions::{Goal, Obstacle, obstacle};
 use super::session::{Session, kind_of};
-use super::state::OwnedWorkload;
+use super::state::{OwnedWorkload, pod_of};
 use super::tracker::Tracker;
 use http::Method;
 use rkube_api::kinds::{self, Kind};
@@ -19,7 +19,7 @@ pub const REPORT_DELAY: Duration = Duration::from_secs(3);
 const LOG_LINES: u32 = 20;
 const MAX_LOG_BYTES: u32 = 64 << 10;
 
-/// Waits until all replicas of a service reach a goal. The tracker must have seen the workload.
+/// Waits until all replicas of a service reach a goal, in the version that `workload` has. The tracker must have seen that.
 pub async fn wait(
     session: &Session<'_>,
     tracker: &Tracker,
@@ -30,10 +30,9 @@ pub async fn wait(
     let mut current: Option<Obstacle> = None;
     loop {
         let next_change = tracker.until(|snapshot| {
-            let Some(live) = snapshot.by_uid(uid(workload.value())) else {
-                return Some(Err(Error::msg(format!(
-                    "service {service:?} was removed or replaced"
-                ))));
+            let live = snapshot.by_uid(uid(workload.value()));
+            let Some(live) = live.filter(|live| live.is_current(pod_of(workload.value()))) else {
+                return Some(Err(replaced(service)));
             };
             let next = obstacle(snapshot, &session.project, live, service, goal);
             (next.is_none() || next != current).then_some(Ok(next))
@@ -57,6 +56,12 @@ pub async fn wait(
             next => current = next,
         }
     }
+}
+
+pub fn replaced(service: &str) -> Error {
+    Error::msg(format!(
+        "another command has removed or replaced service {service:?}; see `rkubectl compose releases`"
+    ))
 }
 
 /// Reports an obstacle that lasts, and returns when its time is up.

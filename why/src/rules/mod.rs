@@ -17,6 +17,7 @@ mod network;
 mod node;
 pub mod pods;
 mod quota;
+pub mod releases;
 mod replicas;
 mod scheduling;
 mod status;
@@ -117,6 +118,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         Some(kinds::NAMESPACE) => {
             let mut diagnosis = namespace::diagnose(cluster, object);
             diagnosis.findings.extend(helm::of_namespace(cluster, name(object)));
+            diagnosis.findings.extend(releases::of_namespace(cluster, object));
             if name(object) == control_plane::NAMESPACE {
                 diagnosis.findings.extend(control_plane::findings(cluster));
             }
@@ -132,6 +134,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             diagnosis.absorb(front::of_workload(cluster, object));
             diagnosis.findings.extend(autoscaler::of_workload(cluster, object));
             diagnosis.findings.extend(helm::of_workload(cluster, object));
+            diagnosis.findings.extend(releases::of_workload(cluster, object));
             diagnosis.findings.extend(unprotected::of_workload(cluster, object));
             diagnosis
         }

@@ -36,7 +36,7 @@ pub struct RunUploads {
 impl RunUploads {
     pub fn of(rollout: &Rollout<'_>, workload: &Value) -> Self {
         let mounted = references([workload]);
-        let mut uploads = rollout.planned.uploads.clone();
+        let mut uploads = rollout.work.planned.uploads.clone();
         uploads.retain(|upload| mounted.iter().any(|(_, name)| *name == upload.claim));
         let claims = uploads.iter().map(|upload| upload.claim.clone());
         let created = claims.filter(|claim| !rollout.had_claim(claim)).collect();

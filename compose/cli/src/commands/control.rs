@@ -1,8 +1,11 @@
 //! `compose start`, `stop`, `kill`, `restart` and `wait`.
+//!
+//! `stop` and `kill` take no lock, so that they can end the migration for which its holder waits.
 
-use crate::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs, WaitFlags};
+use crate::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs};
 use crate::file_sync::Route;
 use crate::lifecycle::Lifecycle;
+use crate::lock::{self, interruptible};
 use crate::order::{closure, depends_on, restarts_with};
 use crate::ports;
 use crate::project::Deployed;
@@ -16,21 +19,39 @@ use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::signal_number;
 use std::collections::BTreeSet;
+use tokio::time::Instant;
 
 pub const SIGKILL: u8 = 9;
 
 pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Result<()> {
     let names = &args.services.names;
-    start_deployed(&Deployed::find(ctx, flags, names).await?, names, args.wait).await
+    let (deployed, hold) = Deployed::find_locked(ctx, flags, names, "start").await?;
+    let began = Instant::now();
+    let lifecycle = Lifecycle::new(&deployed.session, &deployed.tracker, None);
+    let changes = async {
+        let steps = prepare_start(&deployed, names).await?;
+        let launch = lifecycle.launch(&steps, async |_| Ok(()));
+        let launched = lifecycle.within_timeout(&steps, args.wait, began, launch).await?;
+        Ok((steps, launched))
+    };
+    let (steps, launched) = lock::complete(&deployed.session, hold, changes).await?;
+    let settled = lifecycle.await_settled(&steps, &launched, args.wait);
+    interruptible(&deployed.session, lifecycle.within_timeout(&steps, args.wait, began, settled))
+        .await
 }
 
 /// Starts the named services, or else all, with their dependencies.
-pub async fn start_deployed(
-    deployed: &Deployed<'_>,
-    names: &[String],
-    wait: WaitFlags,
-) -> Result<()> {
-    let Deployed { session, tracker, workloads, .. } = deployed;
+pub async fn start_deployed(deployed: &Deployed<'_>, names: &[String]) -> Result<()> {
+    let steps = prepare_start(deployed, names).await?;
+    Lifecycle::new(&deployed.session, &deployed.tracker, None)
+        .launch(&steps, async |_| Ok(()))
+        .await
+        .map(drop)
+}
+
+/// The steps of [`start_deployed`], after checking their ports and renewing their files.
+async fn prepare_start(deployed: &Deployed<'_>, names: &[String]) -> Result<Vec<Step>> {
+    let Deployed { session, workloads, .. } = deployed;
     for name in names {
         let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
         if !is_deployed {
@@ -56,7 +77,7 @@ pub async fn start_deployed(
     let started = Vec::from_iter(steps.iter().filter(|step| step.action == Action::Start).cloned());
     check_ports(deployed, &started).await?;
     reread(deployed, &started).await?;
-    Lifecycle::new(session, tracker, None).launch_and_wait(&steps, wait).await
+    Ok(steps)
 }
 
 /// Rejects a start if others have taken the ports that were released at the stop.
@@ -121,7 +142,9 @@ pub async fn send_signal(deployed: &Deployed<'_>, names: &[String], signal: u8) 
 }
 
 pub async fn restart(ctx: &Context, flags: &ProjectFlags, args: &RestartArgs) -> Result<()> {
-    restart_deployed(&Deployed::find(ctx, flags, &args.services.names).await?, args).await
+    let (deployed, hold) =
+        Deployed::find_locked(ctx, flags, &args.services.names, "restart").await?;
+    lock::complete(&deployed.session, hold, restart_deployed(&deployed, args)).await
 }
 
 pub async fn restart_deployed(deployed: &Deployed<'_>, args: &RestartArgs) -> Result<()> {
@@ -141,7 +164,8 @@ pub async fn restart_deployed(deployed: &Deployed<'_>, args: &RestartArgs) -> Re
     }
     check_ports(deployed, &steps).await?;
     reread(deployed, &steps).await?;
-    Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds).launch(&steps).await
+    let lifecycle = Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds);
+    lifecycle.launch(&steps, async |_| Ok(())).await.map(drop)
 }
 
 /// The steps that start those of the services that do not run.

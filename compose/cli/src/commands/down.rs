@@ -9,21 +9,22 @@
 //!
 //! # Assumptions
 //!
-//! - No other command starts to use a claim between the check and the request. Nothing locks the project.
+//! - No `docker run` starts to use a claim between the check and the request. It takes no lock.
 //! - The pods of manifests are not checked. The claim's protection finalizer delays a deletion until they are gone.
 //! - The data of an ephemeral volume is not protected: the garbage collector deletes its claim with the pod.
 
 use crate::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
 use crate::lifecycle::Lifecycle;
-use crate::mounted_volumes;
 use crate::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
 use crate::order::{closure, depends_on};
 use crate::own_settings;
 use crate::project::{Deployed, active_services};
+use crate::release::Retention;
 use crate::rollout::decide::{is_deletable_volume, reference, references, references_in};
 use crate::session::{Session, label};
 use crate::state::{OwnedWorkload, Workload, is_at_rest};
 use crate::tracker::Tracker;
+use crate::{lock, mounted_volumes};
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, name};
 use rkube_api::terminal::printable;
@@ -39,10 +40,14 @@ use std::time::Duration;
 const CLAIM_DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Result<()> {
+    let (deployed, hold) = Deployed::find_locked(ctx, flags, &args.services.names, "down").await?;
+    lock::complete(&deployed.session, hold, take_down(&deployed, args)).await
+}
+
+async fn take_down(deployed: &Deployed<'_>, args: &DownArgs) -> Result<()> {
     let names = &args.services.names;
-    let deployed = Deployed::find(ctx, flags, names).await?;
-    let Deployed { session, tracker, .. } = &deployed;
-    let (mut removed, mut orphans) = removed_and_orphans(&deployed, names)?;
+    let Deployed { session, tracker, .. } = deployed;
+    let (mut removed, mut orphans) = removed_and_orphans(deployed, names)?;
     if args.remove_orphans {
         removed.append(&mut orphans);
     } else {
@@ -59,7 +64,9 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
     };
     let lifecycle = Lifecycle::new(session, tracker, args.timeout.seconds).discarding(&discarded);
     lifecycle.remove_all(&removed).await?;
-    delete_supporting_objects(session, tracker, &lifecycle).await?;
+    // A release is of no use without its volumes or its images.
+    let keeps_releases = !args.volumes && args.rmi.is_none();
+    delete_supporting_objects(session, tracker, &lifecycle, keeps_releases).await?;
     if args.volumes {
         delete_volumes(session, tracker, discarded).await?;
     } else {
@@ -69,7 +76,7 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
         mounted_volumes::release(session).await?;
     }
     match args.rmi {
-        Some(which) => remove_images(&deployed, &removed, names, which).await,
+        Some(which) => remove_images(deployed, &removed, names, which).await,
         None => Ok(()),
     }
 }
@@ -109,11 +116,12 @@ fn removed_and_orphans(
     Ok((removed, orphans))
 }
 
-/// Deletes the objects, other than claims, that the remaining workloads do not need.
+/// Deletes the objects, other than claims, that the remaining workloads do not need. The releases stay while any workload does.
 async fn delete_supporting_objects(
     session: &Session<'_>,
     tracker: &Tracker,
     lifecycle: &Lifecycle<'_>,
+    keeps_releases: bool,
 ) -> Result<()> {
     let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
     let is_project_empty =
@@ -128,36 +136,54 @@ async fn delete_supporting_objects(
         (pods, services)
     })?;
     lifecycle.delete_and_wait(&pods).await?;
-    let released = Vec::from_iter(
-        existing
-            .iter()
-            .filter(|object| !is_claim(object) && own_settings::release(session, object)),
-    );
+    let retention = Retention::of(if keeps_releases { &existing } else { &[] });
+    let unused = existing.iter().filter(|object| !is_claim(object) && !retention.keeps(object));
+    let released = Vec::from_iter(unused.filter(|object| own_settings::release(session, object)));
     session.delete_all(released.into_iter().chain(&services)).await
 }
 
 pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()> {
-    let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
-    let Deployed { session, tracker, .. } = &deployed;
-    let mut removed = deployed.select(&args.services.names);
-    tracker.read(|snapshot| {
-        removed.retain(|workload| {
+    let names = &args.services.names;
+    let mut confirmed = None;
+    if !args.force {
+        let deployed = Deployed::find(ctx, flags, names).await?;
+        let listed_workloads = removable(&deployed, args)?;
+        if !listed_workloads.is_empty() {
+            let listed = listed(&deployed.session, &listed_workloads);
+            ctx.io.print_err(format!("Going to remove {listed}. Are you sure? [y/N] "));
+            if !matches!(ctx.io.read_line()?.trim(), "y" | "Y" | "yes") {
+                return Ok(());
+            }
+        }
+        confirmed = Some(listed_workloads);
+    }
+    let (deployed, hold) = Deployed::find_locked(ctx, flags, names, "rm").await?;
+    lock::complete(&deployed.session, hold, remove(&deployed, args, confirmed.as_deref())).await
+}
+
+fn removable(deployed: &Deployed<'_>, args: &RmArgs) -> Result<Vec<OwnedWorkload>> {
+    let mut workloads = deployed.select(&args.services.names);
+    deployed.tracker.read(|snapshot| {
+        workloads.retain(|workload| {
             let live = snapshot.workload(workload.name());
             args.stop || live.is_some_and(|live| snapshot.has_exited(live))
         });
     })?;
+    Ok(workloads)
+}
+
+/// Removes the [`removable`] workloads, or only those of them that the user has `confirmed`.
+async fn remove(
+    deployed: &Deployed<'_>,
+    args: &RmArgs,
+    confirmed: Option<&[OwnedWorkload]>,
+) -> Result<()> {
+    let Deployed { session, tracker, .. } = deployed;
+    let mut removed = removable(deployed, args)?;
+    removed.retain(|workload| confirmed.is_none_or(|confirmed| workload.is_among(confirmed)));
     if removed.is_empty() {
-        ctx.io.note("No stopped containers");
+        session.ctx.io.note("No stopped containers");
         return Ok(());
-    }
-    if !args.force {
-        ctx.io.print_err(format!(
-            "Going to remove {}. Are you sure? [y/N] ",
-            listed(session, &removed)
-        ));
-        if !matches!(ctx.io.read_line()?.trim(), "y" | "Y" | "yes") {
-            return Ok(());
-        }
     }
     let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
     let claims = anonymous_volumes(&existing, &removed);

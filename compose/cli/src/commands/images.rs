@@ -4,9 +4,11 @@ use super::exec::variables;
 use crate::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
 use crate::objects::{Namespace, SUPPORTING_KINDS, ensure_namespace};
 use crate::project::Checked;
+use crate::release::Contents;
 use crate::session::Session;
 use crate::state::OwnedWorkload;
 use futures::future::{join_all, try_join_all};
+use rkube_api::extensions::images::is_shared_reference;
 use rkube_api::object::{containers, text};
 use rkube_cli::build::{
     self, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource,
@@ -168,6 +170,54 @@ pub async fn obtain(
         obtained.by_service.insert(name.clone(), Image { reference, digest: id, config });
         if !shared {
             obtained.pulled.insert(name.clone());
+        }
+    }
+    Ok(obtained)
+}
+
+/// Makes sure that the nodes can get the images with which workloads were recorded.
+pub async fn confirm_recorded(
+    session: &Session<'_>,
+    workloads: &[&OwnedWorkload],
+) -> Result<Obtained> {
+    let ctx = session.images();
+    let references = BTreeSet::from_iter(workloads.iter().copied().flat_map(Contents::images_of));
+    if references.is_empty() || build::is_simulated(ctx).await {
+        return Ok(Obtained::default());
+    }
+    let node = build::choose_node(ctx).await?;
+    let resolutions = references.iter().map(async |reference| {
+        let policy =
+            if is_shared_reference(reference) { PullPolicy::Never } else { PullPolicy::Missing };
+        let image = resolve(
+            session,
+            &node,
+            reference,
+            None,
+            Source::Resolve(policy),
+            ImageFlags::default(),
+        )
+        .await?;
+        Ok::<_, Error>(image.map(|image| (reference.as_str(), image)))
+    });
+    let found = BTreeMap::from_iter(try_join_all(resolutions).await?.into_iter().flatten());
+    let mut obtained = Obtained::default();
+    for workload in workloads {
+        for service in &workload.record.services {
+            let container = containers(workload.pod_spec())
+                .find(|container| container["name"] == service.container);
+            let reference = container.map_or("", |container| text(&container["image"]));
+            let Some(images::Image { id, config, shared, .. }) = found.get(reference).cloned()
+            else {
+                continue;
+            };
+            obtained.by_service.insert(
+                service.name.clone(),
+                Image { reference: reference.into(), digest: id, config },
+            );
+            if !shared {
+                obtained.pulled.insert(service.name.clone());
+            }
         }
     }
     Ok(obtained)

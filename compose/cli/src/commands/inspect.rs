@@ -98,7 +98,7 @@ pub async fn images(ctx: &Context, flags: &ProjectFlags, args: &ImagesArgs) -> R
     let names = &args.services.names;
     let deployed = Deployed::find(ctx, flags, names).await?;
     let row = |container: &Container<'_>| {
-        let image = container.service.image.split('@').next().unwrap_or_default();
+        let image = container.image().split('@').next().unwrap_or_default();
         let repository = rkube_api::extensions::images::repository(image);
         let tag = image[repository.len()..].strip_prefix(':').unwrap_or("latest");
         let id = text(&container.status()["imageID"]).rsplit('@').next().unwrap_or_default();

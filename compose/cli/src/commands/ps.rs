@@ -104,7 +104,7 @@ fn row(
     Row {
         id: name(pod).into(),
         name: printable(&container.name(project)),
-        image: printable(&container.service.image),
+        image: printable(container.image()),
         command: quoted_command(container, is_complete),
         project: project.into(),
         service: printable(&container.service.name),

@@ -2,13 +2,13 @@
 
 use super::exec::{streams, variables};
 use super::{attach, up};
-use crate::args::{ProjectFlags, RunArgs, WaitFlags};
+use crate::args::{ProjectFlags, RunArgs};
 use crate::binds::RunUploads;
 use crate::conditions::Goal;
 use crate::names::random_id;
 use crate::ports;
 use crate::project::{self, Checked};
-use crate::rollout::{Request, Rollout};
+use crate::rollout::{Request, Rollout, Source};
 use crate::session::Session;
 use crate::state::{OwnedWorkload, Workload, is_scheduled, is_terminal};
 use crate::wait::wait;
@@ -53,16 +53,23 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
         ..Request::default()
     };
     let session = Session::new(ctx, flags, &checked.project.name).await?;
-    let rollout = Rollout::prepare(&session, &checked, &request).await?;
-    let (pod, owned) = rollout.planned.one_off.as_ref().expect("the request has a one-off pod");
-    if session.get(kinds::POD, pod.name()).await?.is_some() {
-        return Err(Error::msg(format!("the container name {:?} is already in use", pod.name())));
-    }
-    if !args.process.detach {
-        attach::check_nodes(&session, &rollout.tracker).await?;
-    }
-    rollout.execute(WaitFlags::default()).await?;
-    rollout.lifecycle().await_dependencies(pod, &rollout.planned.workloads).await?;
+    let review = async |rollout: &mut Rollout<'_>| {
+        let (pod, _) = one_off_of(rollout);
+        if session.get(kinds::POD, pod.name()).await?.is_some() {
+            return Err(Error::msg(format!(
+                "the container name {:?} is already in use",
+                pod.name()
+            )));
+        }
+        if args.process.detach {
+            Ok(())
+        } else {
+            attach::check_nodes(&session, &rollout.tracker).await
+        }
+    };
+    let rollout = Rollout::begin(&session, Source::Files(&checked), &request, review).await?;
+    rollout.execute().await?;
+    let (pod, owned) = one_off_of(&rollout);
 
     let streams = Streams { container: pod.owner().container.clone(), ..streams };
     let uploads = RunUploads::of(&rollout, pod.value());
@@ -83,6 +90,11 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     // The cleanup also follows a failure, whose error takes precedence.
     let cleaned = run.clean_up(args).await;
     result.and(cleaned)
+}
+
+/// The pod, and the objects to delete with it.
+fn one_off_of<'r>(rollout: &'r Rollout<'_>) -> &'r (OwnedWorkload, Vec<Value>) {
+    rollout.work.planned.one_off.as_ref().expect("the request has a one-off pod")
 }
 
 fn one_off(checked: &Checked, args: &RunArgs, streams: &Streams) -> Result<OneOff> {

@@ -1,14 +1,14 @@
-//! `compose up` and `watch`.
+//! `compose up`, `scale` and `watch`.
 
 use super::logs::{Printer, Start};
 use super::watch;
-use crate::args::{ImageFlags, ProjectFlags, UpArgs, WaitFlags, WatchArgs};
+use crate::args::{ImageFlags, ProjectFlags, ScaleArgs, UpArgs, WaitFlags, WatchArgs};
 use crate::lifecycle::Lifecycle;
 use crate::ports;
-use crate::project::{Checked, no_such_service};
+use crate::project::{self, Checked, no_such_service};
 use crate::rollout::decide::{Recreate, Step};
 use crate::rollout::rehearsal;
-use crate::rollout::{Planned, Request, Rollout, locate_binds};
+use crate::rollout::{Planned, Request, Rollout, Source, locate_binds};
 use crate::session::Session;
 use crate::state::{Container, OwnedWorkload, Snapshot, State};
 use crate::tracker::Tracker;
@@ -31,36 +31,28 @@ pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()
     let checked = Checked::load(ctx, flags, &args.services.names)?;
     let request = request(&checked, args)?;
     let session = Session::new(ctx, flags, &checked.project.name).await?;
-    let rollout = Rollout::prepare(&session, &checked, &request).await?;
-    rehearsal::rehearse(&session, &rollout).await?;
+    let rollout = begin(&session, &checked, &request).await?;
     let is_detached = args.detach || args.wait.wait || args.no_start;
     if is_detached {
-        return detached(&session, &rollout, args.wait).await;
+        return rollout.execute().await;
     }
     attached(&session, &checked, &request, &rollout, args).await
 }
 
-/// Executes a rollout. An interrupt ends it only once each workload that it has removed exists again.
-async fn detached(session: &Session<'_>, rollout: &Rollout<'_>, wait: WaitFlags) -> Result<()> {
-    let interruption = async {
-        interrupted().await;
-        let is_replacing = session.replacements.try_write().is_err();
-        if !is_replacing {
-            return;
-        }
-        session
-            .ctx
-            .io
-            .note("Replacing the containers that are stopping... (press Ctrl+C again to force)");
-        tokio::select! {
-            _ = session.replacements.write() => {}
-            () = interrupted() => {}
-        }
-    };
-    tokio::select! {
-        result = rollout.execute(wait) => result,
-        () = interruption => Err(Error::Exit(INTERRUPTED)),
-    }
+async fn begin<'a>(
+    session: &'a Session<'a>,
+    checked: &'a Checked,
+    request: &Request,
+) -> Result<Rollout<'a>> {
+    Rollout::begin(session, Source::Files(checked), request, async |_| Ok(())).await
+}
+
+/// `compose scale --deployed`
+pub async fn scale_deployed(ctx: &Context, flags: &ProjectFlags, args: &ScaleArgs) -> Result<()> {
+    let (name, _) = project::identify(flags)?;
+    let session = Session::new(ctx, flags, &name).await?;
+    let request = Request { scale: args.scale.iter().cloned().collect(), ..Request::default() };
+    Rollout::begin(&session, Source::Cluster, &request, async |_| Ok(())).await?.execute().await
 }
 
 /// Runs `up --detach` on the copy of a plan.
@@ -72,11 +64,12 @@ pub async fn simulate(
     check_flags(args).map_err(Error::msg)?;
     let checked = Checked::load(simulation.cluster, flags, &args.services.names)?;
     let request = request(&checked, args)?;
-    let session = Session::new(&simulation.copy, flags, &checked.project.name).await?;
-    let session = Session { simulation: Some(simulation), ..session };
-    let rollout = Rollout::prepare(&session, &checked, &request).await?;
+    let request = Request { wait: WaitFlags::default(), ..request };
+    let session =
+        Session::new(&simulation.copy, flags, &checked.project.name).await?.simulating(simulation);
+    let rollout = begin(&session, &checked, &request).await?;
     let at_risk = rehearsal::at_risk(&rollout)?;
-    simulation.while_settling(rollout.execute(WaitFlags::default())).await?;
+    simulation.while_settling(rollout.execute()).await?;
     if at_risk.is_empty() {
         return Ok(());
     }
@@ -165,6 +158,7 @@ fn request(checked: &Checked, args: &UpArgs) -> Result<Request> {
         remove_orphans: args.remove_orphans,
         renew_anonymous_volumes: args.renew_anon_volumes,
         timeout: args.timeout.seconds,
+        wait: args.wait,
         no_start: args.no_start,
         is_confirmed: args.yes,
         is_addition: false,
@@ -248,24 +242,32 @@ async fn attached(
 ) -> Result<()> {
     let tracker = &rollout.tracker;
     let services = attached_services(checked, request, args);
-    let earlier = tracker.read(|snapshot| Earlier::new(snapshot, &rollout.steps))?;
+    let earlier = tracker.read(|snapshot| Earlier::new(snapshot, &rollout.work.steps))?;
     let start = |container: &Container<'_>| {
         let is_attached =
             !container.workload.is_one_off() && services.contains(&container.service.name);
         if is_attached { earlier.log_start(container) } else { None }
     };
     let mut printer = Printer::new(session, args.prefix, args.timestamps);
-    printer.align(&rollout.planned.workloads, &services);
+    printer.align(&rollout.work.planned.workloads, &services);
     let finished = CancellationToken::new();
     let control = async {
         let running = async {
-            rollout.execute(WaitFlags::default()).await?;
+            match rollout.execute().await {
+                Err(Error::Exit(INTERRUPTED)) => return Ok(Ending::Interrupted),
+                executed => executed?,
+            }
             let ending = until_end(session, tracker, checked, request, args, &earlier);
             if !args.watch {
                 return ending.await;
             }
-            let watching =
-                watch_files(session, checked, request, &args.services.names, &rollout.planned.plan);
+            let watching = watch_files(
+                session,
+                checked,
+                request,
+                &args.services.names,
+                &rollout.work.planned.plan,
+            );
             tokio::select! {
                 ending = ending => ending,
                 result = watching => result.map(|()| Ending::Interrupted),
@@ -273,7 +275,7 @@ async fn attached(
         };
         let ending = tokio::select! {
             ending = running => ending?,
-            () = interrupted() => Ending::Interrupted,
+            () = session.interrupted() => Ending::Interrupted,
         };
         let code = finish(session, request, args, ending).await?;
         finished.cancel();
@@ -415,13 +417,13 @@ pub async fn watch(ctx: &Context, flags: &ProjectFlags, args: &WatchArgs) -> Res
         inputs.binds = locate_binds(&session, &checked, false).await?;
         Planned::new(&session, &checked, &inputs, None)?.plan
     } else {
-        let rollout = Rollout::prepare(&session, &checked, &request).await?;
-        rollout.execute(WaitFlags::default()).await?;
-        rollout.planned.plan
+        let rollout = begin(&session, &checked, &request).await?;
+        rollout.execute().await?;
+        rollout.work.planned.plan
     };
     tokio::select! {
         result = watch_files(&session, &checked, &request, names, &plan) => result,
-        () = interrupted() => Ok(()),
+        () = session.interrupted() => Ok(()),
     }
 }
 
@@ -440,7 +442,7 @@ async fn watch_files(
             renew_anonymous_volumes: false,
             ..request.clone()
         };
-        Rollout::prepare(session, checked, &request).await?.execute(WaitFlags::default()).await
+        begin(session, checked, &request).await?.execute().await
     };
     watch::watch(session.ctx, watch::Watch { model: &checked.model, plan, services }, rebuild).await
 }

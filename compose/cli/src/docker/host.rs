@@ -5,8 +5,7 @@ use crate::session::Session;
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
 
-/// The project of all containers. It is not `docker`, because many Compose files are in a directory of that name.
-pub const PROJECT: &str = "docker-run";
+pub use rkube_api::extensions::compose::DOCKER_PROJECT as PROJECT;
 
 /// A label on the workload of a [guest](super::guests): the namespace of the host whose `run` has created it.
 pub const HOME: &str = "compose.rkube.dev/home";

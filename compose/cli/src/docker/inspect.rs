@@ -72,7 +72,7 @@ async fn container(containers: &Containers<'_>, known: &Known) -> Result<Value> 
             "RestartCount": container.restarts(),
             "State": state(&container, session.ctx.now()),
             "Config": {
-                "Image": service["image"],
+                "Image": container.image(),
                 "Cmd": service["command"],
                 "Entrypoint": service["entrypoint"],
                 "Env": list(&service["environment"]),

@@ -95,7 +95,7 @@ fn row(
     Row {
         id: args.list.id(&known.definition.id),
         names: printable(&container.name(PROJECT)),
-        image: printable(&container.service.image),
+        image: printable(container.image()),
         command: quoted_command(container, args.list.no_trunc),
         created_at: docker_time(created),
         running_for: format!("{} ago", age(&json!(created), now)),
@@ -123,7 +123,7 @@ fn matches(filter: &Filter, known: &Known, container: &Container<'_>, now: Times
                 && container.exit_code().is_some_and(|code| code.to_string() == value)
         }
         "health" => container.health(now).unwrap_or("none") == value,
-        "ancestor" => qualified(&container.service.image) == qualified(value),
+        "ancestor" => qualified(container.image()) == qualified(value),
         "network" => known.networks().contains(&value),
         "volume" => known.definition.compose.volumes.contains_key(value),
         _ => false,

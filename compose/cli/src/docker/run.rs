@@ -10,13 +10,13 @@ use super::output::exit_with;
 use super::start::{self, DOCKER_FAILED};
 use super::translate::{Directories, add_mounts, push, translate};
 use super::{images, networks, temporary, volumes};
-use crate::args::{ImageFlags, Pull, WaitFlags};
+use crate::args::{ImageFlags, Pull};
 use crate::binds::RunUploads;
 use crate::names::check_name;
 use crate::names::{random_id, random_name};
 use crate::project::{Checked, Deployed};
 use crate::rollout::decide::Action;
-use crate::rollout::{Request, Rollout, locate_binds};
+use crate::rollout::{Request, Rollout, Source, locate_binds};
 use rkube_api::object::{fields, list, text};
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
@@ -233,8 +233,9 @@ async fn create(host: &Host, planned: &Planned) -> Result<RunUploads> {
         is_addition: true,
         ..Request::default()
     };
-    let mut rollout = Rollout::prepare(&session, checked, &request).await?;
-    let step = match &mut rollout.steps[..] {
+    let mut rollout =
+        Rollout::begin(&session, Source::Files(checked), &request, async |_| Ok(())).await?;
+    let step = match &mut rollout.work.steps[..] {
         [step] if step.action == Action::Create => step,
         _ => return Err(name_conflict(name)),
     };
@@ -247,7 +248,7 @@ async fn create(host: &Host, planned: &Planned) -> Result<RunUploads> {
     }
     let created = Known { workload: step.workload.clone(), definition: definition.clone() };
     let executed = async {
-        rollout.execute(WaitFlags::default()).await?;
+        rollout.execute().await?;
         if definition.is_temporary {
             temporary::adopt_objects(&session, &rollout.tracker, &created.workload).await?;
         }

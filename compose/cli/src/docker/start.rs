@@ -5,7 +5,6 @@ use super::containers::{Containers, Known, names_of, workloads_of};
 use super::guests::{for_each_host, host_of};
 use super::host::Host;
 use super::output::exit_with;
-use crate::args::WaitFlags;
 use crate::binds::RunUploads;
 use crate::commands::{attach, control, up};
 use crate::lifecycle::Lifecycle;
@@ -74,9 +73,7 @@ async fn launch(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
     let Deployed { session, tracker, .. } = &containers.deployed;
     obtain_ports(containers, selected).await?;
     let names = names_of(selected);
-    if let Err(error) =
-        control::start_deployed(&containers.deployed, &names, WaitFlags::default()).await
-    {
+    if let Err(error) = control::start_deployed(&containers.deployed, &names).await {
         let mut failed = Vec::new();
         for known in selected {
             let has_started = |container: &Container<'_>| {

@@ -56,6 +56,10 @@ pub struct Placement {
 }
 
 impl Placement {
+    pub fn changes_record(&self) -> bool {
+        !self.added.is_empty() || !self.removed.is_empty()
+    }
+
     pub async fn record(&self, session: &Session<'_>) -> Result<()> {
         record::update(session, &self.added, &self.removed).await
     }

@@ -82,7 +82,8 @@ pub async fn update(
     data.extend(added.iter().map(|writer| (key(writer), json!(writer).to_string().into())));
     let path = session.path(kinds::CONFIG_MAP, &name);
     let changes = json!({"data": data});
-    let patch = || session.http.patch(&path, PatchType::Merge, &changes);
+    let writer = session.writer();
+    let patch = || writer.patch(&path, PatchType::Merge, &changes);
     if found(patch().await)?.is_some() {
         return Ok(());
     }

@@ -24,6 +24,12 @@ pub async fn links_binds(session: &Session<'_>, binds: &Binds) -> Result<bool> {
     Ok(!forwarded.is_of_trial() && agent.is_ok())
 }
 
+/// Whether [`update_settings`] changes a claim.
+pub fn has_other_settings(old: &Value, new: &Value) -> bool {
+    let differs = |key: &&str| find_annotation(new, key) != find_annotation(old, key);
+    label(new, labels::VOLUME) == Some(labels::NAMED) && [MODE, COMMAND].iter().any(differs)
+}
+
 /// Gives the claims of named volumes the settings in their labels. Existing claims are not otherwise updated.
 pub async fn update_settings(
     session: &Session<'_>,

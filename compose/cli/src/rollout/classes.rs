@@ -115,7 +115,7 @@ pub async fn delete_unbound(session: &Session<'_>, claims: &[Value]) -> Result<(
         let path = session.path(kinds::CLAIM, name(claim));
         let unchanged =
             json!({"preconditions": {"resourceVersion": claim["metadata"]["resourceVersion"]}});
-        session.http.delete(&path, &unchanged).await?;
+        session.writer().delete(&path, &unchanged).await?;
         let timed_out =
             |name: &str| format!("pvc/{name} is being deleted; try again when it is gone");
         await_removal(session, &[claim], DELETE_TIMEOUT, timed_out).await?;

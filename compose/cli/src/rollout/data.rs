@@ -32,11 +32,29 @@ pub fn required_nodes(spec: &Value) -> BTreeSet<&str> {
 
 /// A writable mount of a pod's container.
 pub struct WritableMount<'a> {
-    container: &'a str,
+    pub container: &'a str,
     pub path: &'a str,
     pub sub_path: &'a str,
     /// The entry in the pod's `volumes`.
     pub volume: &'a Value,
+}
+
+impl<'a> WritableMount<'a> {
+    pub fn claim(&self) -> Option<&'a str> {
+        self.volume["persistentVolumeClaim"]["claimName"].as_str()
+    }
+
+    /// The claim, or the path of a node or of an NFS server, whose data outlasts the pod.
+    pub fn source(&self) -> Option<&'a str> {
+        self.claim()
+            .or(self.volume["hostPath"]["path"].as_str())
+            .or(self.volume["nfs"]["path"].as_str())
+    }
+
+    /// Whether both are at the same path of the same container.
+    pub fn has_place_of(&self, other: &WritableMount<'_>) -> bool {
+        self.container == other.container && self.path == other.path
+    }
 }
 
 pub fn writable_mounts(spec: &Value) -> Vec<WritableMount<'_>> {
@@ -79,13 +97,12 @@ pub fn left_behind(
     let mut problems = Vec::new();
     for old in writable_mounts(live.pod_spec()) {
         let path = old.path;
-        let successor =
-            new_mounts.iter().find(|new| new.container == old.container && new.path == path);
+        let successor = new_mounts.iter().find(|new| new.has_place_of(&old));
         // The user has removed the mount or made it read-only.
         let Some(new) = successor else { continue };
         if let Some(source) = old.volume["hostPath"]["path"].as_str() {
-            let claim = new.volume["persistentVolumeClaim"]["claimName"].as_str();
-            let becomes_upload = uploads.iter().any(|upload| Some(upload.claim.as_str()) == claim);
+            let becomes_upload =
+                uploads.iter().any(|upload| Some(upload.claim.as_str()) == new.claim());
             let moves_to_other_node = changes_nodes && new.volume["hostPath"].is_object();
             if was_pinned && (becomes_upload || moves_to_other_node) {
                 let nodes = Vec::from_iter(old_nodes.iter().copied()).join(", ");

@@ -8,7 +8,7 @@
 //!
 //! # Assumptions
 //!
-//! - Two workloads with the same [`labels::CONFIG_HASH`] have equivalent pods. Their specs are not compared.
+//! - Two workloads with the same [`labels::CONFIG_HASH`] have equivalent pods. [`super::drift`] finds the exceptions.
 //! - The caller passes only objects of the project.
 
 use crate::order::restarts_with;
@@ -52,6 +52,10 @@ pub struct Step {
     pub action: Action,
     /// The workload's services that should run afterwards. The others stay as they are, or are created stopped.
     pub starts: BTreeSet<String>,
+    /// The orphans that are removed immediately before.
+    pub displaced: Vec<OwnedWorkload>,
+    /// The services that take over routes or ports of this one, and therefore go first.
+    pub successors: BTreeSet<String>,
 }
 
 impl Step {
@@ -122,7 +126,7 @@ fn with_controls(
             workload.object["spec"]["suspend"] = control.stopped.into();
         }
     }
-    Step { workload, action, starts }
+    Step { workload, action, starts, displaced: Vec::new(), successors: BTreeSet::new() }
 }
 
 /// Whether a service that a step starts does not run in the workload that stays.

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The plan of a project, in the session's namespace and sorted by how its objects are applied.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Planned {
     pub plan: Plan,
     pub namespace: Value,

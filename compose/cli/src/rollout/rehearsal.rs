@@ -3,7 +3,6 @@
 use super::Rollout;
 use super::decide::{Action, Step};
 use super::update;
-use crate::args::WaitFlags;
 use crate::session::Session;
 use crate::state::{Container, Snapshot, State};
 use rkube_api::object::{list, name};
@@ -37,10 +36,10 @@ pub async fn rehearse(session: &Session<'_>, rollout: &Rollout<'_>) -> Result<()
         // The real rollout repeats all warnings.
         let (silent, ..) = Io::memory("");
         let ctx = simulation.copy.for_command(Some(session.namespace.clone()), silent);
-        let copy = Session::new(&ctx, session.flags, &session.project).await?;
-        let copy = Session { simulation: Some(simulation), ..copy };
+        let copy =
+            Session::new(&ctx, session.flags, &session.project).await?.simulating(simulation);
         let rollout = rollout.for_session(&copy).await?;
-        simulation.while_settling(rollout.execute(WaitFlags::default())).await
+        simulation.while_settling(rollout.execute()).await
     });
     let failure = match outcome.await {
         Ok((report, Ok(()))) => return check(session, &at_risk, &report),
@@ -73,14 +72,14 @@ pub fn check(session: &Session<'_>, at_risk: &[String], report: &Report) -> Resu
 /// The names of the workloads that stop before their successors start, which have other demands or lose their node.
 pub fn at_risk(rollout: &Rollout<'_>) -> Result<Vec<String>> {
     rollout.tracker.read(|snapshot| {
-        let steps = rollout.steps.iter().filter(|step| is_at_risk(snapshot, step));
+        let steps = rollout.work.steps.iter().filter(|step| is_at_risk(snapshot, step));
         steps.map(|step| step.workload.name().to_owned()).collect()
     })
 }
 
 fn is_at_risk(snapshot: &Snapshot<'_>, step: &Step) -> bool {
     let Some(live) = snapshot.workload(step.workload.name()) else { return false };
-    if step.action != Action::Replace || update::is_in_place(&live.owned(), step) {
+    if step.action != Action::Replace || update::is_rolling(&live.owned(), step) {
         return false;
     }
     let mut running = snapshot.containers(live);

@@ -1,22 +1,20 @@
-//! Updates with `deploy.update_config`: the Deployment of a `start-first` service changes in place, and its controller
-//! replaces the pods.
+//! Updates in place: the workload of a service that always restarts changes with one patch, and its controller replaces the
+//! pods, whatever becomes of the client.
 
 use super::decide::{Action, Step, config_hash};
 use crate::conditions::Goal;
 use crate::session::Session;
-use crate::state::{Container, OwnedWorkload, Snapshot};
+use crate::state::{Container, OwnedWorkload, Snapshot, pod_of};
 use crate::tracker::Tracker;
 use crate::wait::wait;
 use futures::future::try_join_all;
 use jiff::Timestamp;
+use rkube_api::extensions::annotations::is_status;
 use rkube_api::object::is_terminating;
 use rkube_cli::RESTARTED_AT;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::threeway::json_merge_two_way;
 use serde_json::{Value, json};
-
-/// The prefix of the annotations that the Deployment's controller maintains.
-const CONTROLLER_PREFIX: &str = "deployment.kubernetes.io/";
 
 /// The version that a step replaces, if it runs and `up` must wait for the outcome.
 pub fn previous(snapshot: &Snapshot<'_>, step: &Step) -> Option<OwnedWorkload> {
@@ -36,7 +34,12 @@ fn runs(workload: &OwnedWorkload) -> bool {
     !workload.is_suspended() && controls.all(|control| !control.stopped)
 }
 
-/// Whether a step replaces the pods of `live` with a rolling update.
+/// Whether a step starts new pods before it stops those of `live`.
+pub fn is_rolling(live: &OwnedWorkload, step: &Step) -> bool {
+    step.workload.is_rolling() && is_in_place(live, step)
+}
+
+/// Whether a step replaces the pods of `live` with a patch.
 pub fn is_in_place(live: &OwnedWorkload, step: &Step) -> bool {
     let old = live.value();
     let new = step.workload.value();
@@ -44,7 +47,7 @@ pub fn is_in_place(live: &OwnedWorkload, step: &Step) -> bool {
     let can_be_patched =
         old["kind"] == new["kind"] && old["spec"]["selector"] == new["spec"]["selector"];
     step.action == Action::Replace
-        && step.workload.is_rolling()
+        && step.workload.has_controller_for_updates()
         && can_be_patched
         && !is_terminating(old)
         && runs(live)
@@ -54,28 +57,32 @@ pub fn is_in_place(live: &OwnedWorkload, step: &Step) -> bool {
 /// The planned workload, with a pod template that differs from that of `live`.
 pub fn next(live: &OwnedWorkload, planned: &OwnedWorkload, now: Timestamp) -> OwnedWorkload {
     let mut next = planned.clone();
-    if config_hash(live.value()) == config_hash(planned.value()) {
+    if config_hash(pod_of(live.value())) == config_hash(planned.value()) {
         let template = &mut next.object["spec"]["template"];
         template["metadata"]["annotations"][RESTARTED_AT] = now.to_string().into();
     }
     next
 }
 
-/// Gives a Deployment or a CronJob the spec, labels and annotations of another.
+/// The patch that gives a workload the spec, labels and annotations of another.
+pub fn patch_between(live: &OwnedWorkload, planned: &OwnedWorkload) -> Value {
+    let fields = |workload: &OwnedWorkload| {
+        let metadata = &workload.value()["metadata"];
+        let spec = &workload.value()["spec"];
+        let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.retain(|key, _| !is_status(key));
+        json!({"metadata": {"labels": metadata["labels"], "annotations": annotations}, "spec": spec})
+    };
+    json_merge_two_way(&fields(live), &fields(planned))
+}
+
+/// Applies [`patch_between`] to a workload other than a Job.
 pub async fn overwrite(
     session: &Session<'_>,
     live: &OwnedWorkload,
     planned: &OwnedWorkload,
 ) -> Result<Value> {
-    let fields = |workload: &OwnedWorkload| {
-        let metadata = &workload.value()["metadata"];
-        let spec = &workload.value()["spec"];
-        let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
-        annotations.retain(|key, _| !key.starts_with(CONTROLLER_PREFIX));
-        json!({"metadata": {"labels": metadata["labels"], "annotations": annotations}, "spec": spec})
-    };
-    let patch = json_merge_two_way(&fields(live), &fields(planned));
-    let patched = session.patch(live.value(), patch).await?;
+    let patched = session.patch(live.value(), patch_between(live, planned)).await?;
     patched.ok_or_else(|| Error::msg(format!("the workload {} was removed meanwhile", live.name())))
 }
 

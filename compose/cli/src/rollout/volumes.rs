@@ -109,7 +109,7 @@ pub async fn adopt(session: &Session<'_>, claims: &[Value]) -> Result<()> {
         // The deletion fails if a container has begun to use the claim, so the new one is created afterwards.
         let unchanged = json!({"uid": uid(claim), "resourceVersion": old["resourceVersion"]});
         let path = kinds::CLAIM.path(namespace(claim), name(claim));
-        session.http.delete(&path, &json!({"preconditions": unchanged})).await?;
+        session.writer().delete(&path, &json!({"preconditions": unchanged})).await?;
         session.create(&moved).await?;
         report_volume(session, claim, &format!("Moved from the namespace {}", namespace(claim)));
     }

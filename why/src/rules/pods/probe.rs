@@ -6,7 +6,7 @@ use super::{crash, sockets};
 use crate::finding::{Diagnosis, Finding};
 use crate::object::{duration_text, joined, last_seen, plain, time};
 use crate::remedy::Remedy;
-use rkube_api::extensions::compose::HTTP_PROBE;
+use rkube_api::extensions::compose::{HTTP_PROBE, OTHER_PROTOCOL};
 use rkube_api::object::{list, number, text};
 use rkube_api::text::capitalized;
 use serde_json::{Value, json};
@@ -309,6 +309,13 @@ impl<'c, 'a> Probe<'c, 'a> {
                     "probe with HTTP",
                     "httpGet",
                     json!({"httpGet": {"scheme": "HTTP"}}),
+                ),
+            )
+        } else if self.failure().contains(OTHER_PROTOCOL) {
+            (
+                format!("{container} responds to the {self} in another protocol than HTTP/1"),
+                Remedy::new(
+                    "set `x-rkube.protocol` in the Compose file: `h2c` for gRPC, or `https` for TLS",
                 ),
             )
         } else if let Some((handler, host @ ("localhost" | "127.0.0.1" | "::1"))) = self.host()

@@ -1,5 +1,11 @@
 //! The command line of `compose`, with the flags of Docker Compose.
 
+mod images;
+mod releases;
+
+pub use images::{BuildArgs, PullArgs, PushArgs};
+pub use releases::{ReleasesArgs, RollbackArgs};
+
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -85,6 +91,10 @@ pub enum Verb {
     Scale(ScaleArgs),
     /// Stop and remove services, and keep their volumes
     Down(DownArgs),
+    /// List the latest releases, with their outcome and changes
+    Releases(ReleasesArgs),
+    /// Return the project to an earlier release, without its files
+    Rollback(RollbackArgs),
     /// List containers
     Ps(PsArgs),
     /// Print the output of containers
@@ -323,14 +333,17 @@ impl From<&CreateArgs> for UpArgs {
 pub struct ScaleArgs {
     /// Service and its number of replicas
     #[arg(value_name = "SERVICE=COUNT", value_parser = parse_scale, required = true)]
-    scale: Vec<(String, u32)>,
+    pub scale: Vec<(String, u32)>,
+    /// Scale the services as they are deployed, without the Compose file and their dependencies
+    #[arg(long)]
+    pub deployed: bool,
     /// Do not start dependencies
     #[arg(long)]
     no_deps: bool,
 }
 
 impl From<&ScaleArgs> for UpArgs {
-    fn from(ScaleArgs { scale, no_deps }: &ScaleArgs) -> Self {
+    fn from(ScaleArgs { scale, no_deps, .. }: &ScaleArgs) -> Self {
         let services = Services { names: scale.iter().map(|(name, _)| name.clone()).collect() };
         UpArgs {
             services,
@@ -594,72 +607,6 @@ pub struct RunArgs {
     pub images: ImageFlags,
     #[command(flatten)]
     pub process: ProcessFlags,
-}
-
-#[derive(Args, Debug, Default)]
-pub struct BuildArgs {
-    #[command(flatten)]
-    pub services: Services,
-    /// Build argument; without a value, that of the local environment; may be repeated
-    #[arg(long, value_name = "NAME[=VALUE]")]
-    pub build_arg: Vec<String>,
-    /// Do not use cached layers
-    #[arg(long)]
-    pub no_cache: bool,
-    /// Let all namespaces use the images, and later builds with their names
-    #[arg(long)]
-    pub cluster_wide: bool,
-    /// Pull base images even if the node has them
-    #[arg(long)]
-    pub pull: bool,
-    /// Push the images that have a name in the Compose file
-    #[arg(long)]
-    pub push: bool,
-    /// Do not print progress
-    #[arg(long, short = 'q')]
-    pub quiet: bool,
-    /// Style of the progress output
-    #[arg(long, value_enum)]
-    pub progress: Option<rkube_cli::build::Progress>,
-    /// Also build the images of dependencies
-    #[arg(long)]
-    pub with_dependencies: bool,
-}
-
-#[derive(Args, Debug)]
-pub struct PullArgs {
-    #[command(flatten)]
-    pub services: Services,
-    /// Skip images that can be built
-    #[arg(long)]
-    pub ignore_buildable: bool,
-    /// Succeed even if an image cannot be pulled
-    #[arg(long)]
-    pub ignore_pull_failures: bool,
-    /// Also pull the images of dependencies
-    #[arg(long)]
-    pub include_deps: bool,
-    /// When to pull an image
-    #[arg(long, value_parser = ["always", "missing"], default_value = "always")]
-    pub policy: String,
-    /// Do not print progress
-    #[arg(long, short = 'q')]
-    pub quiet: bool,
-}
-
-#[derive(Args, Debug)]
-pub struct PushArgs {
-    #[command(flatten)]
-    pub services: Services,
-    /// Succeed even if an image cannot be pushed
-    #[arg(long)]
-    pub ignore_push_failures: bool,
-    /// Also push the images of dependencies
-    #[arg(long)]
-    pub include_deps: bool,
-    /// Do not print progress
-    #[arg(long, short = 'q')]
-    pub quiet: bool,
 }
 
 #[derive(Args, Debug)]
