@@ -3,12 +3,13 @@
 use crate::console::internal_error;
 use crate::icons::{self, Icon};
 use crate::page::{Page, View};
+use crate::source::Loaded;
 use crate::ui::{self, Tone};
+use crate::watch::Objects;
 use crate::{action, views};
 use maud::{Markup, html};
-use rkube_api::object::text;
+use rkube_cli::error::Error;
 use serde::de::IgnoredAny;
-use serde_json::json;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The icon, label and first path segment of each section.
@@ -67,6 +68,7 @@ pub fn render(page: &Page) -> View {
                     }))
                 }
             }
+            (own_namespace(page))
             main #main { div.view data-key=(page.route.segments().join("/")) { (body) } }
         }
         (action::dialog(page))
@@ -102,9 +104,13 @@ fn navigation(page: &Page) -> Markup {
     }
 }
 
+fn namespaces(page: &Page) -> Loaded<Objects<()>> {
+    page.watch("/api/v1/namespaces", |_: IgnoredAny| Some(()))
+}
+
 fn namespace_choice(page: &Page) -> Markup {
     let chosen = page.route.param("ns");
-    let namespaces = page.watch("/api/v1/namespaces", |_: IgnoredAny| Some(()));
+    let namespaces = namespaces(page);
     // The page of one object has no counterpart in another namespace.
     let target = match page.route.segments()[..] {
         ["apps", _, ..] => Some("/apps"),
@@ -132,13 +138,29 @@ fn namespace_choice(page: &Page) -> Markup {
     }
 }
 
+/// Leads a user who may read only some namespaces from the view of all to their own.
+fn own_namespace(page: &Page) -> Markup {
+    let shows_all = page.route.namespace().is_none() && page.route.segments().len() <= 1;
+    let namespaces = namespaces(page);
+    let is_denied =
+        namespaces.is_err_and(|missing| missing.error().is_some_and(Error::is_forbidden));
+    let own = &page.console.default_namespace;
+    html! {
+        @if shows_all && is_denied {
+            div.banner {
+                (ui::notice(Tone::Neutral, html! {
+                    "You may not see all namespaces. "
+                    a href=(page.route.with(&[("ns", own)])) { "Show the namespace " (own) }
+                }))
+            }
+        }
+    }
+}
+
 /// The user's name, if the server reports it.
 fn user(page: &Page) -> Markup {
     let name = page.source("user", async |feed| {
-        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-        let review =
-            feed.http().post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review).await?;
-        feed.set(text(&review["status"]["userInfo"]["username"]).to_owned());
+        feed.set(feed.http().user_name().await?);
         Ok(())
     });
     html! { @if let Ok(name) = name { span title="User" { (icons::USER) span { (name) } } } }

@@ -18,6 +18,7 @@ mod layout;
 mod login;
 mod page;
 mod peer;
+mod permissions;
 mod plan;
 mod route;
 mod secret;

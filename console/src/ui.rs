@@ -92,6 +92,12 @@ pub fn error(error: &Error) -> Markup {
     let message = error.unprefixed();
     if error.is_forbidden() {
         callout(Tone::Neutral, icons::LOCK, html! { strong { "Access denied. " } (message) })
+    } else if error.status().is_some_and(|status| status.code == 401) {
+        notice(
+            Tone::Error,
+            "The cluster does not accept your credentials. They have expired, or were revoked. Ask an administrator for a new \
+             kubeconfig, and start the console again.",
+        )
     } else {
         notice(Tone::Error, message)
     }

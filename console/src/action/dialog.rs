@@ -1,6 +1,6 @@
 //! The modal dialog that shows an action's command and plan, asks for confirmation, and shows the result.
 
-use super::progress::{self, Dialog, Message, Stage};
+use super::progress::{self, Dialog, Message, Preview, Stage};
 use super::{Action, ComposeVerb, KEY, Target};
 use crate::page::Page;
 use crate::plan::{self, Simulated};
@@ -23,30 +23,33 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
     let namespace = command.as_ref().map_or("", |command| &command.namespace);
     let is_open = matches!(stage, Stage::Planning | Stage::Asking(_));
     let can_confirm = matches!(stage, Stage::Asking(_)) && dialog.is_valid;
-    let has_field = is_open && matches!(action, Action::Scale { .. });
+    let replicas = if is_open { action.clone().replicas_mut().copied() } else { None };
     html! {
         dialog.action data-key=(id) aria-labelledby="action-title" data-to=(KEY) data-message=(close) {
             form data-to=(KEY) data-live data-message=(json!({"type": "form", "id": id})) {
                 header {
                     h2 #action-title { (action.title()) }
+                    @if let Action::Restore { time, .. } = action {
+                        p { "The data is from " (ui::clock(*time)) ", " (ui::age(*time)) " ago." }
+                    }
                     @if is_open { p.muted { (explanation(action)) } }
                 }
-                @if let (true, Action::Scale { replicas, target }) = (is_open, action) {
+                @if let Some(replicas) = replicas {
                     label.row {
                         "Replicas"
                         input type="number" name="replicas" value=[dialog.is_valid.then_some(replicas)] min="0"
                             max=(i32::MAX) required autofocus;
                         @if !dialog.is_valid { span.error.toned { "Enter a whole number, 0 or more." } }
-                        @else if *replicas == 0 { span.warning.toned { "All pods will be deleted." } }
+                        @else if replicas == 0 { span.warning.toned { "All pods will be deleted." } }
                     }
-                    @if command.is_ok() { (autoscalers(page, target)) }
+                    @if let (Action::Scale { target, .. }, Ok(_)) = (action, &command) { (autoscalers(page, target)) }
                 }
                 div.outcome aria-live="polite" data-key="outcome" tabindex=[action.has_plan().then_some(0)] {
                     (outcome(stage, namespace))
                 }
                 @if let Ok(command) = &command { (ui::command(page, command)) }
                 footer.row {
-                    button type="button" data-to=(KEY) data-message=(close) autofocus[!has_field] {
+                    button type="button" data-to=(KEY) data-message=(close) autofocus[replicas.is_none()] {
                         @match stage {
                             Stage::Planning | Stage::Asking(_) => "Cancel",
                             Stage::Running => "Continue in the background",
@@ -94,7 +97,8 @@ fn explanation(action: &Action) -> &'static str {
         Action::Cordon { .. } => "No new pods are scheduled on the node. Its pods keep running.",
         Action::Uncordon { .. } => "New pods can be scheduled on the node again.",
         Action::Drain { .. } => {
-            "The node is cordoned, and its pods are replaced on other nodes. Their emptyDir volumes are lost."
+            "The node is cordoned, and its pods are replaced on other nodes. All files that their containers have written \
+             outside persistent volumes are lost, also those of stopped containers."
         }
         Action::RunNow { .. } => "A Job starts at once, even if another run is active.",
         Action::Suspend(_) => "No further runs start. An active run continues.",
@@ -112,19 +116,44 @@ fn explanation(action: &Action) -> &'static str {
              day. The pods are replaced too, so their files outside volumes are lost."
         }
         Action::Compose { verb, .. } => match verb {
-            ComposeVerb::Restart => "All containers are stopped, and then started again.",
+            ComposeVerb::Restart => {
+                "All containers are stopped, and then started again. Those that have exited, such as migrations, run again."
+            }
             ComposeVerb::Stop => "All containers are stopped. Their logs and volumes are kept.",
             ComposeVerb::Start => "The stopped services are started, dependencies first.",
-            ComposeVerb::Down => "All services are removed. Their volumes are kept.",
+            ComposeVerb::Remove => "All services are removed. Their volumes are kept.",
         },
+        Action::RollBackProject { .. } => {
+            "The services get the images, variables, secrets and routes of that release. No migration runs."
+        }
+        Action::Service { verb, .. } => match verb {
+            ComposeVerb::Restart => {
+                "Its containers are stopped, and then started again. Their files are kept."
+            }
+            ComposeVerb::Stop => {
+                "Its containers are stopped. Their files, logs and volumes are kept."
+            }
+            ComposeVerb::Start => {
+                "Its containers are started, after the services on which it depends."
+            }
+            ComposeVerb::Remove => {
+                "Its containers are removed with their files and ports. Their volumes are kept."
+            }
+        },
+        Action::ScaleService { .. } => {
+            "Containers are created or removed to match the new number. The next compose up returns to the file's number."
+        }
     }
 }
 
 fn outcome(stage: &Stage, namespace: &str) -> Markup {
     match stage {
         Stage::Planning => plan::waiting("Planning…"),
-        Stage::Asking(None) => html! {},
-        Stage::Asking(Some(simulated)) => preview(simulated, namespace),
+        Stage::Asking(Preview::None) => html! {},
+        Stage::Asking(Preview::Plan(simulated)) => preview(simulated, namespace),
+        Stage::Asking(Preview::Output(output)) => {
+            plan::output(Tone::Neutral, "What will change", output)
+        }
         Stage::Running => plan::waiting("Running…"),
         Stage::Succeeded(output) => plan::output(Tone::Ok, "Done", output),
         Stage::Failed(output) => plan::output(Tone::Error, "Failed", output),
@@ -149,7 +178,7 @@ fn preview(simulated: &Result<Option<Simulated>>, namespace: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::action::button;
+    use crate::action::sized_button;
     use crate::action::tests::target;
     use crate::testing::{self, MARKUP};
     use rkube_cli::error::Error;
@@ -163,13 +192,15 @@ mod tests {
         let notes = vec![MARKUP.to_owned()];
         let simulated = Simulated { report: Default::default(), result, notes };
         for stage in [
-            Stage::Asking(Some(Rc::new(Ok(Some(simulated))))),
+            Stage::Asking(Preview::Plan(Rc::new(Ok(Some(simulated))))),
+            Stage::Asking(Preview::Output(MARKUP.into())),
             Stage::Succeeded(MARKUP.into()),
             Stage::Failed(MARKUP.into()),
         ] {
             let dialog =
                 Dialog { id: 1, action: action.clone(), stage, is_valid: true, is_hidden: false };
-            let html = html! { (button(&action)) (render(&page, &dialog)) }.into_string();
+            let html =
+                html! { (sized_button(&action, false)) (render(&page, &dialog)) }.into_string();
             assert!(html.contains("&lt;img") && !html.contains("<img"), "{html}");
         }
     }

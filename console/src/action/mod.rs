@@ -1,14 +1,18 @@
 //! Actions: the changes to the cluster that a button offers. Each is one rkubectl command, which a dialog shows and
 //! executes.
 
+mod compose;
 mod dialog;
 mod progress;
 
+pub use compose::{ComposeVerb, Project, Service, of_object, of_project, of_service};
 pub use dialog::dialog;
 
 use crate::command::Command;
 use crate::icons::{self, Icon};
+use crate::page::Page;
 use crate::route::is_path_segment;
+use jiff::Timestamp;
 use maud::{Markup, html};
 use progress::Message;
 use rkube_cli::error::{Error, Result};
@@ -65,27 +69,33 @@ pub enum Action {
         claim: String,
         backup: String,
     },
-    /// `backup` is the ID of a backup or of previous data. `with` has the other claims in it, for the dialog.
+    /// `backup` is the ID of a backup or of previous data. `with` has the other claims in it. It and `time` are for the
+    /// dialog.
     Restore {
         namespace: String,
         claim: String,
         backup: String,
         with: Vec<String>,
+        time: Timestamp,
     },
     Compose {
-        namespace: String,
-        project: String,
+        project: Project,
         verb: ComposeVerb,
     },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum ComposeVerb {
-    Restart,
-    Stop,
-    Start,
-    Down,
+    /// Returns to a release of `compose releases`.
+    RollBackProject {
+        project: Project,
+        release: u32,
+    },
+    Service {
+        service: Service,
+        verb: ComposeVerb,
+    },
+    /// The dialog lets the user change `replicas`.
+    ScaleService {
+        service: Service,
+        replicas: u32,
+    },
 }
 
 /// The object of an action.
@@ -182,11 +192,59 @@ impl Action {
                     ["volume", "restore", word(claim)?, &from, "--yes"],
                 ))
             }
-            Action::Compose { namespace, project, .. } => {
-                let verb = self.label().to_lowercase();
-                Ok(Command::new(word(namespace)?, ["compose", "-p", word(project)?, &verb]))
+            Action::Compose { project, verb } => project.execute(*verb),
+            Action::RollBackProject { project, release } => {
+                project.command(&["rollback", &release.to_string(), "--yes"])
             }
+            Action::Service { service, verb } => service.execute(*verb),
+            Action::ScaleService { service, replicas } => service.scale(*replicas),
         }
+    }
+
+    /// The command whose output the dialog shows before it asks.
+    fn preview(&self) -> Option<Command> {
+        let Action::RollBackProject { project, release } = self else { return None };
+        project.command(&["rollback", &release.to_string(), "--dry-run"]).ok()
+    }
+
+    /// The number that the dialog lets the user change.
+    fn replicas_mut(&mut self) -> Option<&mut u32> {
+        match self {
+            Action::Scale { replicas, .. } | Action::ScaleService { replicas, .. } => {
+                Some(replicas)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the user lacks a permission without which the command fails.
+    fn is_denied(&self, page: &Page) -> bool {
+        const CHANGE: &[&str] = &["patch", "update"];
+        let (namespace, verbs, ty): (&str, &[&str], &str) = match self {
+            Action::Scale { target, .. }
+            | Action::Restart(target)
+            | Action::RollBack { target, .. }
+            | Action::Suspend(target)
+            | Action::Resume(target) => (&target.namespace, CHANGE, &target.resource),
+            Action::Delete(target) => (&target.namespace, &["delete"], &target.resource),
+            Action::Undo { target, .. } => {
+                (&target.namespace, &["create", "patch", "update", "delete"], &target.resource)
+            }
+            Action::Cordon { .. } | Action::Uncordon { .. } | Action::Drain { .. } => {
+                ("", CHANGE, "nodes")
+            }
+            Action::RunNow { target, .. } => (&target.namespace, &["create"], "jobs"),
+            Action::BackUp { namespace, .. }
+            | Action::Verify { namespace, .. }
+            | Action::Restore { namespace, .. } => (namespace, CHANGE, "persistentvolumeclaims"),
+            Action::Compose { project, .. }
+            | Action::RollBackProject { project, .. }
+            | Action::Service { service: Service { project, .. }, .. }
+            | Action::ScaleService { service: Service { project, .. }, .. } => {
+                (&project.namespace, &["patch", "delete"], "pods")
+            }
+        };
+        page.is_denied(namespace, verbs, ty)
     }
 
     fn label(&self) -> &'static str {
@@ -194,13 +252,10 @@ impl Action {
     }
 
     fn appearance(&self) -> (Icon, &'static str) {
-        use ComposeVerb::{Down, Restart, Start, Stop};
         match self {
-            Action::Scale { .. } => (icons::SCALE, "Scale"),
-            Action::Restart(_) | Action::Compose { verb: Restart, .. } => {
-                (icons::RESTART, "Restart")
-            }
-            Action::RollBack { .. } => (icons::UNDO, "Roll back"),
+            Action::Scale { .. } | Action::ScaleService { .. } => (icons::SCALE, "Scale"),
+            Action::Restart(_) => (icons::RESTART, "Restart"),
+            Action::RollBack { .. } | Action::RollBackProject { .. } => (icons::UNDO, "Roll back"),
             Action::Delete(_) => (icons::DELETE, "Delete"),
             Action::Undo { .. } => (icons::UNDO, "Undo"),
             Action::Cordon { .. } => (icons::LOCK, "Cordon"),
@@ -212,9 +267,13 @@ impl Action {
             Action::BackUp { .. } => (icons::VOLUME, "Back up"),
             Action::Verify { .. } => (icons::CHECK, "Verify"),
             Action::Restore { .. } => (icons::UNDO, "Restore"),
-            Action::Compose { verb: Stop, .. } => (icons::STOP, "Stop"),
-            Action::Compose { verb: Start, .. } => (icons::START, "Start"),
-            Action::Compose { verb: Down, .. } => (icons::DELETE, "Down"),
+            Action::Compose { verb: ComposeVerb::Remove, .. } => (icons::DELETE, "Down"),
+            Action::Compose { verb, .. } | Action::Service { verb, .. } => match verb {
+                ComposeVerb::Restart => (icons::RESTART, "Restart"),
+                ComposeVerb::Stop => (icons::STOP, "Stop"),
+                ComposeVerb::Start => (icons::START, "Start"),
+                ComposeVerb::Remove => (icons::DELETE, "Remove"),
+            },
         }
     }
 
@@ -243,16 +302,27 @@ impl Action {
                 let claims = [std::slice::from_ref(claim), with].concat().join(" and ");
                 format!("{label} {claims} from {backup}")
             }
-            Action::Compose { project, verb: ComposeVerb::Down, .. } => {
-                format!("Take down the project {project}")
+            Action::Compose { project, verb: ComposeVerb::Remove } => {
+                format!("Take down the project {}", project.name)
             }
-            Action::Compose { project, .. } => format!("{label} the project {project}"),
+            Action::Compose { project, .. } => format!("{label} the project {}", project.name),
+            Action::RollBackProject { project, release } => {
+                format!("{label} the project {} to release {release}", project.name)
+            }
+            Action::Service { service, .. } | Action::ScaleService { service, .. } => {
+                format!("{label} {service}")
+            }
         }
     }
 
     /// Whether the action deletes objects.
     fn deletes(&self) -> bool {
-        matches!(self, Action::Delete(_) | Action::Compose { verb: ComposeVerb::Down, .. })
+        match self {
+            Action::Compose { verb, .. } | Action::Service { verb, .. } => {
+                *verb == ComposeVerb::Remove
+            }
+            action => matches!(action, Action::Delete(_)),
+        }
     }
 
     /// Whether the action deletes objects or replaces data.
@@ -272,21 +342,22 @@ pub fn of_cron_job(target: Target, cron_job: &Value) -> [Action; 2] {
     [Action::RunNow { target: target.clone(), suffix: 0 }, toggle(target)]
 }
 
-/// A button that opens the dialog for an action.
-pub fn button(action: &Action) -> Markup {
-    sized_button(action, false)
+/// A button that opens the dialog for an action, unless the user may not execute it.
+pub fn button(page: &Page, action: &Action) -> Markup {
+    html! { @if !action.is_denied(page) { (sized_button(action, false)) } }
 }
 
 /// Like [`button`], for a row of a table.
-pub fn small_button(action: &Action) -> Markup {
-    sized_button(action, true)
+pub fn small_button(page: &Page, action: &Action) -> Markup {
+    html! { @if !action.is_denied(page) { (sized_button(action, true)) } }
 }
 
 fn sized_button(action: &Action, is_small: bool) -> Markup {
     let (icon, label) = action.appearance();
+    // Without a key, the focus would pass from a button that disappears to the next one.
     html! {
         button.small[is_small].danger[action.is_dangerous()] type="button" aria-haspopup="dialog" title=(action.title())
-            data-to=(KEY) data-message=(json!(Message::Open { action: action.clone() })) { (icon) (label) }
+            data-key=(label) data-to=(KEY) data-message=(json!(Message::Open { action: action.clone() })) { (icon) (label) }
     }
 }
 
@@ -298,8 +369,16 @@ mod tests {
         Target { namespace: namespace.into(), resource: resource.into(), name: name.into() }
     }
 
-    fn compose(project: &str, verb: ComposeVerb) -> Action {
-        Action::Compose { namespace: "shop".into(), project: project.into(), verb }
+    fn project(name: &str) -> Project {
+        Project { namespace: "shop".into(), name: name.into() }
+    }
+
+    fn compose(name: &str, verb: ComposeVerb) -> Action {
+        Action::Compose { project: project(name), verb }
+    }
+
+    fn service(project_name: &str, name: &str) -> Service {
+        Service { project: project(project_name), name: name.into() }
     }
 
     #[test]
@@ -355,13 +434,40 @@ mod tests {
                     claim: "data".into(),
                     backup: "5c0e".into(),
                     with: vec!["log".into()],
+                    time: Timestamp::UNIX_EPOCH,
                 },
                 "-n shop volume restore data --from=5c0e --yes",
             ),
             (compose("a_b", ComposeVerb::Restart), "-n shop compose -p a_b restart"),
             (compose("a", ComposeVerb::Stop), "-n shop compose -p a stop"),
             (compose("a", ComposeVerb::Start), "-n shop compose -p a start"),
-            (compose("a", ComposeVerb::Down), "-n shop compose -p a down"),
+            (compose("a", ComposeVerb::Remove), "-n shop compose -p a down"),
+            (
+                Action::RollBackProject { project: project("a"), release: 3 },
+                "-n shop compose -p a rollback 3 --yes",
+            ),
+            (
+                Action::Service { service: service("a", "web"), verb: ComposeVerb::Remove },
+                "-n shop compose -p a rm --stop --force web",
+            ),
+            (
+                Action::ScaleService { service: service("a", "web"), replicas: 2 },
+                "-n shop compose -p a scale --deployed web=2",
+            ),
+            (
+                Action::Service {
+                    service: service("docker-run", "solo"),
+                    verb: ComposeVerb::Remove,
+                },
+                "-n shop docker rm --force solo",
+            ),
+            (
+                Action::Service {
+                    service: service("docker-run", "solo"),
+                    verb: ComposeVerb::Start,
+                },
+                "-n shop docker start solo",
+            ),
         ] {
             let shown = action.command().unwrap().to_string();
             assert_eq!(shown, format!("rkubectl {line}"));
@@ -381,8 +487,10 @@ mod tests {
             Action::Delete(target("a/b", "pod", "web")),
             Action::Delete(target("-A", "pod", "web")),
             Action::Cordon { node: "-lrole=worker".into() },
-            compose("", ComposeVerb::Down),
-            compose("-fcompose.yaml", ComposeVerb::Down),
+            compose("", ComposeVerb::Remove),
+            compose("-fcompose.yaml", ComposeVerb::Remove),
+            Action::Service { service: service("a", ""), verb: ComposeVerb::Remove },
+            Action::Service { service: service("a", "-v"), verb: ComposeVerb::Remove },
         ] {
             assert!(action.command().is_err(), "{action:?}");
         }

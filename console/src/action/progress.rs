@@ -46,18 +46,28 @@ pub struct Dialog {
 #[derive(Clone)]
 pub enum Stage {
     Planning,
-    /// With the plan, if the action has one. See [`plan::simulate`].
-    Asking(Option<Rc<Result<Option<Simulated>>>>),
+    Asking(Preview),
     Running,
     /// With what the command printed.
     Succeeded(String),
     Failed(String),
 }
 
+/// What a dialog shows of an action's consequences.
+#[derive(Clone)]
+pub enum Preview {
+    None,
+    /// See [`plan::simulate`].
+    Plan(Rc<Result<Option<Simulated>>>),
+    /// What the action's dry run has printed.
+    Output(String),
+}
+
 /// The work that leads to a dialog's next stage.
 #[derive(Debug, PartialEq)]
 enum Step {
     Plan(Command),
+    DryRun(Command),
     Execute(Command),
 }
 
@@ -105,7 +115,10 @@ impl Dialogs {
                 (Stage::Failed(format!("{MAX_DIALOGS} actions are still running.")), None)
             }
             Ok(command) if action.has_plan() => (Stage::Planning, Some(Step::Plan(command))),
-            Ok(_) => (Stage::Asking(None), None),
+            Ok(_) => match action.preview() {
+                Some(command) => (Stage::Planning, Some(Step::DryRun(command))),
+                None => (Stage::Asking(Preview::None), None),
+            },
             Err(error) => (Stage::Failed(error.to_string()), None),
         };
         self.last_id += 1;
@@ -133,7 +146,7 @@ impl Dialog {
     /// Leaves the stage `Asking` when it returns a step, so a second submission has no effect.
     fn fill(&mut self, typed: Option<&str>, is_submitted: bool) -> Option<Step> {
         let Stage::Asking(_) = self.stage else { return None };
-        if let Action::Scale { replicas, .. } = &mut self.action {
+        if let Some(replicas) = self.action.replicas_mut() {
             let number = typed.and_then(|text| text.parse().ok());
             *replicas = number.unwrap_or(*replicas);
             self.is_valid = number.is_some();
@@ -151,14 +164,22 @@ impl Step {
     async fn run(self, console: &Console) -> Stage {
         match self {
             Step::Plan(command) => {
-                Stage::Asking(Some(Rc::new(plan::simulate(console, command).await)))
+                Stage::Asking(Preview::Plan(Rc::new(plan::simulate(console, command).await)))
             }
-            Step::Execute(command) => match console.execute(&command, "").await {
-                Ok(output) if output.code == 0 => Stage::Succeeded(output.stdout + &output.stderr),
-                Ok(output) => Stage::Failed(output.stdout + &output.stderr),
-                Err(error) => Stage::Failed(error.to_string()),
+            Step::DryRun(command) => match execute(console, &command).await {
+                Stage::Succeeded(output) => Stage::Asking(Preview::Output(output)),
+                failure => failure,
             },
+            Step::Execute(command) => execute(console, &command).await,
         }
+    }
+}
+
+async fn execute(console: &Console, command: &Command) -> Stage {
+    match console.execute(command, "").await {
+        Ok(output) if output.code == 0 => Stage::Succeeded(output.stdout + &output.stderr),
+        Ok(output) => Stage::Failed(output.stdout + &output.stderr),
+        Err(error) => Stage::Failed(error.to_string()),
     }
 }
 
@@ -224,9 +245,9 @@ mod tests {
         assert_matches!(dialogs.handle(open("a")), Some((1, Step::Plan(_))));
         dialogs.handle(Message::Close { id: 1 });
         dialogs.handle(open("b"));
-        dialogs.advance(1, Stage::Asking(None));
+        dialogs.advance(1, Stage::Asking(Preview::None));
         assert_eq!(dialogs.handle(form(2, "", true)), None);
-        dialogs.advance(2, Stage::Asking(None));
+        dialogs.advance(2, Stage::Asking(Preview::None));
         assert_eq!(dialogs.handle(form(1, "", true)), None);
         assert_matches!(dialogs.handle(form(2, "", true)), Some((2, Step::Execute(_))));
     }

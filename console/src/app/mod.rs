@@ -11,6 +11,7 @@ use crate::icons::{self, Icon};
 use crate::page::Page;
 use crate::route::Route;
 use crate::source::{Loaded, Missing};
+use crate::ui::Tone;
 use crate::watch::Objects;
 use jiff::Timestamp;
 use maud::{Markup, Render, html};
@@ -322,6 +323,18 @@ impl App {
         match self.id.ty {
             AppType::Compose => Health::combined(self.workloads.iter().map(|w| &w.health)),
             _ => self.workloads[0].health.clone(),
+        }
+    }
+
+    /// A workload's status reports a rollout as progressing until its deadline, even if the new pods crash.
+    pub fn health_with(&self, pods: &[Rc<Pod>]) -> Health {
+        let health = self.health();
+        let has_failing_pod = pods.iter().any(|pod| pod.tone == Tone::Error && !pod.is_finished);
+        match health.tone {
+            Tone::Progress if has_failing_pod => {
+                Health { tone: Tone::Warning, label: "Degraded".into(), ..health }
+            }
+            _ => health,
         }
     }
 

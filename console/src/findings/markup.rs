@@ -15,7 +15,9 @@ const PAGE_SIZE: usize = 10;
 const EXPANDED: usize = 2;
 /// The limit on the lines of evidence, and on the remedies, of one finding.
 const MAX_LINES: usize = 12;
-/// How many objects with the same kind and symptom are named.
+/// The limit on the lines of affected objects, with those that the user has to unfold.
+const MAX_FOLDED_LINES: usize = 200;
+/// How many objects with the same namespace, kind and symptom are named.
 const MAX_AFFECTED: usize = 3;
 
 pub fn tone(severity: Severity) -> Tone {
@@ -138,23 +140,32 @@ fn link(page: &Page, object: &ObjectRef) -> Markup {
 }
 
 fn affected(page: &Page, finding: &Finding) -> Markup {
-    let mut groups = BTreeMap::<(&str, &str), Vec<&ObjectRef>>::new();
+    let mut groups = BTreeMap::<(&str, &str, &str), Vec<&ObjectRef>>::new();
     for Affected { object, symptom } in &finding.affected {
-        groups.entry((&object.kind, symptom)).or_default().push(object);
+        groups.entry((&object.namespace, &object.kind, symptom)).or_default().push(object);
     }
+    let lines = Vec::from_iter(groups.iter().take(MAX_FOLDED_LINES).map(|((namespace, _, symptom), objects)| html! {
+        li {
+            @for (position, object) in objects.iter().take(MAX_AFFECTED).enumerate() {
+                @if position > 0 { ", " }
+                (link(page, object))
+            }
+            @if objects.len() > MAX_AFFECTED { " and " (objects.len() - MAX_AFFECTED) " more" }
+            @if *namespace != finding.object.namespace && !namespace.is_empty() { " in " (namespace) }
+            @if !symptom.is_empty() { span.muted { " (" (short_line(symptom)) ")" } }
+        }
+    }));
+    let (shown, folded) = lines.split_at(lines.len().min(MAX_LINES));
     html! {
-        ul {
-            @for ((_, symptom), objects) in groups.iter().take(MAX_LINES) {
-                li {
-                    @for (position, object) in objects.iter().take(MAX_AFFECTED).enumerate() {
-                        @if position > 0 { ", " }
-                        (link(page, object))
-                    }
-                    @if objects.len() > MAX_AFFECTED { " and " (objects.len() - MAX_AFFECTED) " more" }
-                    @if !symptom.is_empty() { span.muted { " (" (short_line(symptom)) ")" } }
+        ul { @for line in shown { (line) } }
+        @if !folded.is_empty() {
+            details {
+                summary.muted { "and " (groups.len() - shown.len()) " more" }
+                ul {
+                    @for line in folded { (line) }
+                    @if groups.len() > lines.len() { li.muted { "and " (groups.len() - lines.len()) " more" } }
                 }
             }
-            (more(groups.len()))
         }
     }
 }

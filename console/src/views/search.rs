@@ -8,12 +8,15 @@ use crate::{icons, ui};
 use futures::StreamExt;
 use maud::{Markup, html};
 use rkube_api::meta::ACCEPT_METADATA;
+use rkube_api::object::find_annotation;
 use rkube_cli::client::Http;
 use rkube_cli::discovery::{self, ApiResource};
 use rkube_cli::error::Result;
+use rkube_compose_planner::labels::{self, WorkloadRecord};
 use rkube_why::ObjectRef;
 use rkube_why::object::joined;
-use std::collections::BTreeSet;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The parameter with words that must all occur in the kind or the name.
@@ -21,6 +24,7 @@ pub const PARAMETER: &str = "find";
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_LISTS: usize = 8;
 const MAX_OBJECTS_PER_KIND: usize = 5000;
+const MAX_ALIASED_REPLICAS: u32 = 100;
 const PAGE_ROWS: usize = 100;
 
 #[derive(Default)]
@@ -28,6 +32,8 @@ struct Names {
     /// The Compose projects, which are not objects.
     projects: BTreeSet<AppId>,
     objects: Vec<ObjectRef>,
+    /// The names that Compose and Docker print for objects, such as `shop_data`.
+    aliases: BTreeMap<ObjectRef, Vec<String>>,
     /// The kinds that could not be read, or not completely.
     incomplete: Vec<String>,
 }
@@ -71,12 +77,38 @@ async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
         };
         let items = rkube_api::object::list(&list["items"]);
         names.objects.extend(items.iter().map(typed));
+        let aliases =
+            items.iter().map(|item| (item, aliases(item))).filter(|(_, all)| !all.is_empty());
+        names.aliases.extend(aliases.map(|(item, all)| (typed(item), all)));
         if AppType::of(&resource.api_version(), &resource.kind).is_some() {
             let parents = items.iter().filter_map(AppId::parent_of);
             names.projects.extend(parents.filter(|parent| parent.ty == AppType::Compose));
         }
     }
     Ok(names)
+}
+
+/// The names of the containers of a service's workload, or the name of a volume.
+fn aliases(object: &Value) -> Vec<String> {
+    let Some(project) = object["metadata"]["labels"][labels::PROJECT].as_str() else {
+        return Vec::new();
+    };
+    if object["metadata"]["labels"][labels::VOLUME] == labels::NAMED {
+        let volume = find_annotation(object, labels::NAME);
+        return Vec::from_iter(volume.map(|volume| format!("{project}_{volume}")));
+    }
+    let record =
+        find_annotation(object, labels::RECORD).and_then(|text| WorkloadRecord::parse(text).ok());
+    let Some(WorkloadRecord { services, offset, replicas, .. }) = record else { return Vec::new() };
+    let numbers =
+        (1..=replicas.min(MAX_ALIASED_REPLICAS)).map(|replica| offset.saturating_add(replica));
+    let names = services.into_iter().flat_map(|service| match service.container_name {
+        Some(name) => vec![name],
+        None => {
+            numbers.clone().map(|number| format!("{project}-{}-{number}", service.name)).collect()
+        }
+    });
+    names.collect()
 }
 
 fn results(route: &Route, names: &Names) -> Markup {
@@ -89,8 +121,11 @@ fn results(route: &Route, names: &Names) -> Markup {
     let projects =
         names.projects.iter().filter(|project| matches(project.ty.word(), &project.name));
     let projects = Vec::from_iter(projects.take(PAGE_ROWS));
-    let mut found =
-        Vec::from_iter(names.objects.iter().filter(|object| matches(&object.kind, &object.name)));
+    let is_found = |object: &&ObjectRef| {
+        let aliases = names.aliases.get(object).into_iter().flatten();
+        aliases.chain([&object.name]).any(|name| matches(&object.kind, name))
+    };
+    let mut found = Vec::from_iter(names.objects.iter().filter(is_found));
     // The shortest names are the closest matches, and precede those that controllers derive from them.
     found.sort_by_key(|object| (object.name.len(), &object.name));
     let (range, paging) = ui::paging(route, found.len(), PAGE_ROWS);

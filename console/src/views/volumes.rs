@@ -3,13 +3,15 @@
 use crate::action::{self, Action};
 use crate::command::Command;
 use crate::page::{Page, View};
-use crate::route::{NO_NAMESPACE, Route};
+use crate::route::NO_NAMESPACE;
 use crate::source::Loaded;
 use crate::ui::{self, Tone};
 use crate::{icons, usage};
 use maud::{Markup, html};
+use rkube_api::text::capitalized;
 use rkube_cli::error::Error;
 use rkube_wire::volumes::Row;
+use rkube_wire::volumes::activity::{self, Activity, Kind};
 use rkube_wire::volumes::standby::{State, Status};
 use std::time::Duration;
 
@@ -18,9 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const PAGE_ROWS: usize = 100;
 
 pub fn view(page: &Page) -> View {
-    let route = &page.route;
     let namespace = page.route.namespace();
-    let rows = rows(page, namespace);
+    let rows = rows(page, namespace, "");
     let common_gap = rows.as_ref().ok().and_then(|rows| common_gap(rows)).map(String::from);
     let body = html! {
         (ui::header("", "Volumes", html! {}))
@@ -28,7 +29,7 @@ pub fn view(page: &Page) -> View {
         section.panel aria-label="Volumes" {
             @match rows {
                 Ok(rows) if rows.is_empty() => (ui::empty(icons::VOLUME, "No volumes", "Claims and host paths appear here.")),
-                Ok(rows) => (table(route, &rows)),
+                Ok(rows) => (table(page, &rows)),
                 Err(missing) => div.panel-body { (missing) },
             }
         }
@@ -42,11 +43,11 @@ fn list_command(namespace: Option<&str>) -> Command {
     Command::new(namespace.unwrap_or_default(), arguments)
 }
 
-/// The volumes of one or all namespaces.
-pub fn rows(page: &Page, namespace: Option<&str>) -> Loaded<Vec<Row>> {
+/// The volumes of one or all namespaces. They are read again at once when `version` changes.
+pub fn rows(page: &Page, namespace: Option<&str>, version: &str) -> Loaded<Vec<Row>> {
     let mut command = list_command(namespace);
     command.arguments.push("--output=json".into());
-    page.poll(&command.to_string(), POLL_INTERVAL, async move |console| {
+    page.poll(&format!("{command} {version}"), POLL_INTERVAL, async move |console| {
         let output = console.execute(&command, "").await?;
         serde_json::from_str(&output.stdout).map_err(|_| Error::Plain(output.stderr))
     })
@@ -70,6 +71,7 @@ pub fn damage(row: &Row) -> Markup {
     html! {
         @if row.lost { " " (ui::badge(Tone::Error, "Lost")) }
         @if row.unreadable { " " (ui::badge(Tone::Error, "Unreadable")) }
+        @if row.node_not_ready { " " (ui::badge(Tone::Error, "Its node is not ready")) }
     }
 }
 
@@ -82,6 +84,25 @@ pub fn last_backup(row: &Row) -> Markup {
     }
 }
 
+/// The state of a backup, a restore or a verification.
+pub fn activity_badge(kind: Kind, activity: &Activity) -> Markup {
+    let running = match kind {
+        Kind::Backup => "Backing up…",
+        Kind::Restore => "Restoring…",
+        Kind::Verification => "Verifying…",
+    };
+    let noun = capitalized(kind.as_str());
+    match activity.state {
+        activity::State::Running => ui::badge(Tone::Progress, running),
+        activity::State::Succeeded => ui::badge(Tone::Ok, format!("{noun} succeeded")),
+        activity::State::Failed(_) => ui::badge(Tone::Error, format!("{noun} failed")),
+    }
+}
+
+pub fn is_running(row: &Row, kind: Kind) -> bool {
+    row.activities.get(&kind).is_some_and(|activity| activity.state == activity::State::Running)
+}
+
 pub fn standby(status: &Status) -> Markup {
     let (tone, state) = protection(status);
     html! { (ui::badge(tone, state)) " " (copy(status)) " " span.muted { (status.message) } }
@@ -89,7 +110,7 @@ pub fn standby(status: &Status) -> Markup {
 
 /// The action that backs up a volume, if it can have backups.
 pub fn back_up(row: &Row) -> Option<Action> {
-    let is_possible = row.not_covered.is_none() && !row.lost;
+    let is_possible = row.not_covered.is_none() && !row.lost && !is_running(row, Kind::Backup);
     is_possible
         .then(|| Action::BackUp { namespace: row.namespace.clone(), claim: row.name.clone() })
 }
@@ -111,17 +132,18 @@ pub fn copy(status: &Status) -> Markup {
     }
 }
 
-fn table(route: &Route, rows: &[Row]) -> Markup {
-    let (range, paging) = ui::paging(route, rows.len(), PAGE_ROWS);
+fn table(page: &Page, rows: &[Row]) -> Markup {
+    let (range, paging) = ui::paging(&page.route, rows.len(), PAGE_ROWS);
     let has_notice = common_gap(rows).is_some();
     let actions = if has_notice { "" } else { "Actions" };
     let headings = ["Name", "Namespace", "Node", "Used", "Backup", "Standby copy", actions];
     let headings = Vec::from_iter(headings.into_iter().filter(|heading| !heading.is_empty()));
-    let rows = html! { @for one in &rows[range] { (row(route, one, has_notice)) } };
+    let rows = html! { @for one in &rows[range] { (row(page, one, has_notice)) } };
     html! { div.stacked { (ui::table("Table", &headings, rows)) } (paging) }
 }
 
-fn row(route: &Route, row: &Row, has_notice: bool) -> Markup {
+fn row(page: &Page, row: &Row, has_notice: bool) -> Markup {
+    let route = &page.route;
     let Row { namespace, name, node, .. } = row;
     html! {
         tr data-key={ (namespace) "/" (name) "/" (node.as_deref().unwrap_or_default()) } {
@@ -131,17 +153,20 @@ fn row(route: &Route, row: &Row, has_notice: bool) -> Markup {
                     a href=(route.link(&["objects", namespace, "persistentvolumeclaims", name])) { (name) }
                 }
                 (damage(row))
+                @for (kind, one) in row.activities.iter().filter(|(_, one)| one.state != activity::State::Succeeded) {
+                    " " (activity_badge(*kind, one))
+                }
             }
             td.muted { (namespace) }
             td { @if let Some(node) = node { a href=(route.link(&["objects", NO_NAMESPACE, "nodes", node])) { (node) } } }
-            td { (usage(row)) }
-            td.message {
+            td data-label="Used" { (usage(row)) }
+            td.message data-label="Backup" {
                 (last_backup(row))
                 @if let Some(time) = row.last_verified { span.muted { "verified " (ui::age(time)) " ago" } " " }
                 @if let Some(why) = &row.not_covered { span.muted { "Not covered" @if !has_notice { ": " (why) } } }
             }
             td.message { @if let Some(status) = &row.standby { (standby(status)) } }
-            @if !has_notice { td { @if let Some(action) = back_up(row) { (action::small_button(&action)) } } }
+            @if !has_notice { td { @if let Some(action) = back_up(row) { (action::small_button(page, &action)) } } }
         }
     }
 }
@@ -149,10 +174,10 @@ fn row(route: &Route, row: &Row, has_notice: bool) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::MARKUP;
+    use crate::testing::{self, MARKUP};
 
-    #[test]
-    fn names_and_failures_stay_text() {
+    #[tokio::test]
+    async fn names_and_failures_stay_text() {
         let standby = Some(Status { message: MARKUP.into(), ..Status::default() });
         let row = Row {
             name: MARKUP.into(),
@@ -161,7 +186,8 @@ mod tests {
             standby,
             ..Row::default()
         };
-        let html = table(&Route::default(), &[row]).into_string();
+        let rows = [row];
+        let html = testing::settled(&testing::page("/", |_| None), |page| table(page, &rows)).await;
         assert!(
             html.contains("Failed") && html.contains("Copying") && !html.contains("<img"),
             "{html}"

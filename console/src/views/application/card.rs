@@ -17,6 +17,8 @@ pub struct Card {
     pub facts: Vec<Markup>,
     /// Stands to the right of the name.
     pub tools: Markup,
+    /// Buttons below the facts.
+    pub actions: Markup,
 }
 
 impl Card {
@@ -30,6 +32,7 @@ impl Card {
             status: String::new(),
             facts: Vec::new(),
             tools: Markup::default(),
+            actions: Markup::default(),
         }
     }
 
@@ -65,6 +68,9 @@ impl Render for Card {
                         @if !self.kind.is_empty() { span { (self.kind) } " " }
                         @if !self.status.is_empty() { span.toned { (self.status) } " " }
                         @for fact in facts { span { (fact) } " " }
+                    }
+                    @if !self.actions.0.is_empty() {
+                        div.tree-actions role="group" aria-label={ "Actions on " (self.name) } { (self.actions) }
                     }
                 }
             }

@@ -7,6 +7,7 @@ mod events;
 mod graphs;
 mod header;
 mod network;
+mod releases;
 mod revisions;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ struct Tab {
     render: fn(&Page, &App, &Parts) -> Markup,
 }
 
-const TABS: [Tab; 6] = [
+const TABS: [Tab; 7] = [
     Tab {
         path: "",
         icon: icons::OVERVIEW,
@@ -62,6 +63,13 @@ const TABS: [Tab; 6] = [
         label: "Timeline",
         applies_to: |_| true,
         render: |page, app, _| timeline::tab(page, app),
+    },
+    Tab {
+        path: "releases",
+        icon: icons::UNDO,
+        label: "Releases",
+        applies_to: |ty| ty == AppType::Compose,
+        render: |page, app, _| releases::tab(page, app),
     },
     Tab {
         path: "revisions",

@@ -35,15 +35,18 @@ impl Network {
         let ingresses = page.watch(&kinds::INGRESS.collection(within), |ingress: Value| {
             Some(Rc::new(Route::of_ingress(&ingress)))
         });
-        let routes = page.watch(&kinds::HTTP_ROUTE.collection(within), |route: Value| {
-            Some(Rc::new(Route::of_http_route(&route)))
+        // The server denies a request before it tells whether the Gateway API is installed.
+        let routes = page.resource(kinds::HTTP_ROUTE.plural).is_ok().then(|| {
+            page.watch(&kinds::HTTP_ROUTE.collection(within), |route: Value| {
+                Some(Rc::new(Route::of_http_route(&route)))
+            })
         });
         let mut network = Network::default();
         let mut services = network.accept("Services", services)?;
         services.retain(|service| app.workloads.iter().any(|workload| service.selects(workload)));
-        let mut routes =
-            [network.accept("Ingresses", ingresses)?, network.accept("HTTPRoutes", routes)?]
-                .concat();
+        let http_routes = routes.map(|routes| network.accept("HTTPRoutes", routes)).transpose()?;
+        let mut routes = network.accept("Ingresses", ingresses)?;
+        routes.extend(http_routes.unwrap_or_default());
         routes.retain(|route| services.iter().any(|service| route.leads_to(service)));
         Ok(Network { services, routes, ..network })
     }
@@ -56,8 +59,6 @@ impl Network {
         match objects {
             Ok(objects) => return Ok(objects.iter().cloned().collect()),
             Err(Missing::Loading) => return Err(Missing::Loading),
-            // The Gateway API is not installed.
-            Err(Missing::Failed(error)) if error.is_not_found() => {}
             Err(failure) => self.failures.push((kind, failure)),
         }
         Ok(Vec::new())

@@ -92,7 +92,7 @@ pub fn revisions(page: &Page, app: &App) -> Markup {
                             }
                             @if !is_current {
                                 @let target = (&workload.object).into();
-                                (action::small_button(&Action::RollBack { target, revision: revision.number }))
+                                (action::small_button(page, &Action::RollBack { target, revision: revision.number }))
                             }
                         }
                         @if !revision.cause.is_empty() { p { (revision.cause) } }

@@ -4,7 +4,7 @@
 
 use super::card::Card;
 use super::network::{Network, Route, Service};
-use super::{header, volumes};
+use super::volumes;
 use crate::action;
 use crate::app::{self, App, AppId, AppType, Container, Health, Pod, Role, State, Workload};
 use crate::icons::{self, Icon};
@@ -157,8 +157,12 @@ impl Tree<'_> {
     fn endpoints(&self, service: &Service) -> Result<usize, Missing> {
         let path = app::selecting(kinds::ENDPOINT_SLICE, &service.object.namespace, SERVICE_NAME);
         let slices = self.page.watch(&path, |slice: Value| {
-            let ready =
-                list(&slice["endpoints"]).iter().filter(|e| e["conditions"]["ready"] != false);
+            // A Service that publishes addresses which are not ready reports all as `ready`, but not as `serving`.
+            let is_ready = |endpoint: &&Value| {
+                let conditions = &endpoint["conditions"];
+                conditions["ready"] != false && conditions["serving"] != false
+            };
+            let ready = list(&slice["endpoints"]).iter().filter(is_ready);
             let service = text(&slice["metadata"]["labels"][SERVICE_NAME]).to_owned();
             Some((service, text(&slice["addressType"]).to_owned(), ready.count()))
         })?;
@@ -176,9 +180,9 @@ impl Tree<'_> {
         let mut card = card.status(*tone, label.as_ref());
         if self.app.id.ty == AppType::Compose {
             card.link = Some(self.page.route.link_to(&workload.object));
-            if workload.ty == AppType::Deployment {
-                card.tools = action::small_button(&header::scale(workload));
-            }
+            let actions = action::of_service(self.app, workload);
+            card.actions =
+                html! { @for one in &actions { (action::small_button(self.page, one)) } };
         }
         let has_count = *desired > 0 && workload.ty != AppType::Pod;
         let count = if has_count { format!("{ready} of {desired} ready") } else { String::new() };

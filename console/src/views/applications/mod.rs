@@ -1,6 +1,6 @@
 //! The list of applications. What belongs to another application, such as the Job of a CronJob, has no row.
 
-use crate::app::{self, AppId, AppType, Health, Image, JOB_NAME, ProjectNames};
+use crate::app::{self, App, AppId, AppType, Health, Image, JOB_NAME, ProjectNames};
 use crate::command::Command;
 use crate::icons;
 use crate::page::{Page, View};
@@ -18,6 +18,8 @@ use std::rc::Rc;
 
 const ROWS_PER_PAGE: usize = 50;
 const MAX_IMAGES: usize = 2;
+/// The pods of further applications in progress are not examined, because each needs its own watches.
+const MAX_EXAMINED: usize = 20;
 
 /// The values of the parameter `health`, with their labels.
 const HEALTH_FILTERS: [(&str, &str, &[Tone]); 4] = [
@@ -101,6 +103,18 @@ fn applications<'a>(entries: impl Iterator<Item = &'a Rc<Entry>>) -> Vec<Rc<Entr
     all
 }
 
+/// Finds the applications whose rollout has failing pods.
+fn examine_rollouts(page: &Page, all: &mut [Rc<Entry>]) {
+    let in_progress = all.iter_mut().filter(|entry| entry.health.tone == Tone::Progress);
+    for entry in in_progress.take(MAX_EXAMINED) {
+        if let Ok(Some(app)) = App::load(page, &entry.id)
+            && let Ok(pods) = app.pods(page)
+        {
+            Rc::make_mut(entry).health = app.health_with(&pods);
+        }
+    }
+}
+
 /// Whether each word of the filter, which is in lowercase, occurs in one of the entry's columns.
 fn matches(entry: &Entry, title: &str, filter: &str) -> bool {
     filter.split_whitespace().all(|word| {
@@ -121,7 +135,8 @@ pub fn view(page: &Page) -> View {
         if sources.iter().any(|source| matches!(source, Err(Missing::Loading))) {
             return Err(Missing::Loading);
         }
-        let all = applications(sources.iter().flatten().flat_map(|objects| objects.iter()));
+        let mut all = applications(sources.iter().flatten().flat_map(|objects| objects.iter()));
+        examine_rollouts(page, &mut all);
         Ok(match failures.first() {
             Some(first) if failures.len() == sources.len() => {
                 html! { div.panel-body { (ui::error(first)) } }

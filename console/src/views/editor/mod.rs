@@ -15,6 +15,7 @@ use crate::{diff, icons, plan, secret};
 use maud::{Markup, Render, html};
 use problems::{MAX_TEXT_BYTES, Problem};
 use review::Review;
+use rkube_api::extensions::compose::{DOCKER_PROJECT, PROJECT};
 use rkube_cli::resource::Info;
 use rkube_why::ObjectRef;
 use rkube_why::object::counted;
@@ -133,6 +134,7 @@ impl<'a> Editor<'a> {
                 Ok(None) => (ui::notice(Tone::Warning, "The object does not exist.")),
                 Err(missing) => @if missing.error().is_some() { (missing.render()) },
             }
+            @if let Some(manager) = current.and_then(compose_notice) { (manager) }
             (self.render(tools, notice, Some(&current.map(version::digest).unwrap_or_default())))
         }
     }
@@ -225,6 +227,23 @@ impl<'a> Editor<'a> {
             }
         }
     }
+}
+
+/// Says where to change an object of a Compose project.
+fn compose_notice(object: &Value) -> Option<Markup> {
+    let project = object["metadata"]["labels"][PROJECT].as_str()?;
+    let advice = if project == DOCKER_PROJECT {
+        html! {
+            "This object belongs to a container. To change its image or its variables, remove it and repeat "
+            code { "docker run" } "."
+        }
+    } else {
+        html! {
+            "This object belongs to the Compose project " (project) ". Change its Compose file and run "
+            code { "compose up" } ", which reverts the edits that you make here."
+        }
+    };
+    Some(ui::notice(Tone::Warning, advice))
 }
 
 /// editor.js marks the lines of these buttons in the text.

@@ -1,7 +1,7 @@
 //! Finds the lines of the editor's text that errors and warnings refer to. No I/O.
 
 use rkube_api::object::text;
-use rkube_api::text::shortened;
+use rkube_api::text::without_middle;
 use rkube_api::yaml::{self, Position, YamlError};
 use rkube_cli::error::Error;
 use rkube_cli::error_positions::field_errors;
@@ -11,7 +11,8 @@ use rkube_cli::manifest::Manifest;
 pub const MAX_TEXT_BYTES: usize = 1 << 20;
 /// What rkubectl calls the text in its messages.
 pub const SOURCE: &str = "STDIN";
-const MAX_MESSAGE_BYTES: usize = 1000;
+/// Of a long message, so much of the beginning and of the end is shown. The server gives its reason after the value.
+const KEPT_MESSAGE_BYTES: usize = 200;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
@@ -23,7 +24,7 @@ pub struct Problem {
 
 impl Problem {
     pub fn error(position: Option<Position>, message: &str) -> Self {
-        Problem { is_error: true, position, message: shortened(message, MAX_MESSAGE_BYTES) }
+        Problem { is_error: true, position, message: without_middle(message, KEPT_MESSAGE_BYTES) }
     }
 
     pub fn warning(position: Option<Position>, message: &str) -> Self {

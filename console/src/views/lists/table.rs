@@ -154,7 +154,10 @@ impl<'a> Table<'a> {
         html! {
             tr data-key={ (namespace) "/" (name) } {
                 @for column in columns {
-                    td class=[(column.content == Content::Message).then_some("message")] {
+                    @let is_number = column.text(entry).starts_with(|c: char| c.is_ascii_digit());
+                    @let needs_label = column.content != Content::Name && is_number;
+                    td class=[(column.content == Content::Message).then_some("message")]
+                        data-label=[needs_label.then_some(column.name)] {
                         (self.cell(route, column, entry, tone))
                     }
                 }

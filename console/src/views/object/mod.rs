@@ -170,14 +170,17 @@ fn buttons(page: &Page, subject: &Subject) -> Markup {
         @if subject.is("Namespace") {
             a.button href=(route.link_with(&["apps"], &[("ns", name)])) { (icons::APPLICATION) "Applications" }
         }
-        @if supports(resource, "update") {
+        @if supports(resource, "update") && !page.is_denied(namespace, &["update", "patch"], &resource.qualified()) {
             a.button href=(route.link(&["editor", scope, &resource.qualified(), name])) { (icons::EDIT) "Edit" }
         }
-        @for action in actions(page, subject) { (action::button(&action)) }
+        @for action in actions(page, subject) { (action::button(page, &action)) }
     }
 }
 
 fn actions(page: &Page, subject: &Subject) -> Vec<Action> {
+    if let Some(actions) = action::of_object(page, subject.object) {
+        return actions;
+    }
     let namespace = subject.namespace.to_owned();
     let name = subject.name.to_owned();
     let target = Target { namespace, resource: subject.resource.qualified(), name: name.clone() };

@@ -29,7 +29,7 @@ pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
     html! {
         @if !is_secret { (problems(page, subject)) }
         @if subject.is("Node") { (node::usage(page, object)) }
-        @if subject.is("PersistentVolumeClaim") { (claim::panels(page, subject.namespace, subject.name)) }
+        @if subject.is("PersistentVolumeClaim") { (claim::panels(page, object)) }
         (super::requests::panel(page, subject))
         div.columns {
             (ui::panel("Details", || Ok(details(route, subject))))

@@ -4,7 +4,7 @@ use super::entries::Entry;
 use super::range::Window;
 use crate::action::{self, Action, Target};
 use crate::events::Event;
-use crate::route::Route;
+use crate::page::Page;
 use crate::ui::{self, Tone};
 use crate::{diff, icons};
 use jiff::Timestamp;
@@ -20,7 +20,7 @@ const MAX_DIFF_BYTES: usize = 3_000;
 const MAX_MESSAGE_BYTES: usize = 400;
 
 pub struct List<'a> {
-    pub route: &'a Route,
+    pub page: &'a Page,
     pub window: Window,
     pub now: Timestamp,
     pub shows_namespaces: bool,
@@ -51,7 +51,7 @@ impl List<'_> {
                 // The next second is included, unless the link would lead to this range again.
                 let end = (time.as_second() + 1).min(self.window.end.as_second() - 1);
                 let end = end.min(self.now.as_second() - 1);
-                let url = Window::link(self.route, end, self.window.seconds(), self.now);
+                let url = Window::link(&self.page.route, end, self.window.seconds(), self.now);
                 let text = html! {
                     "Earlier " (what) " are not listed. " a href=(url) { "Continue from here" }
                 };
@@ -92,7 +92,7 @@ impl List<'_> {
                                 "revision " (revision)
                             }
                         }
-                        @if can_undo { (action::small_button(&Action::Undo { target, revision: *revision })) }
+                        @if can_undo { (action::small_button(self.page, &Action::Undo { target, revision: *revision })) }
                     }
                     @if change.origin == Origin::Controller && !change.diff.is_empty() {
                         details {
@@ -155,7 +155,7 @@ impl List<'_> {
     /// Links to the object's timeline, which exists for a deleted object too.
     fn object(&self, namespace: &str, resource: &str, name: &str, label: String) -> Markup {
         html! {
-            a href=(super::link_by_name(self.route, namespace, resource, name)) { (escape(&label)) }
+            a href=(super::link_by_name(&self.page.route, namespace, resource, name)) { (escape(&label)) }
             @if self.shows_namespaces && !namespace.is_empty() { span.muted { " in " (namespace) } }
         }
     }

@@ -154,7 +154,7 @@ fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
         })
     });
     let list = ui::panel("Changes and events", || {
-        let list = List { route, window, now, shows_namespaces };
+        let list = List { page, window, now, shows_namespaces };
         let (shown, paging) = ui::paging(route, entries.len(), PAGE_ENTRIES);
         let is_loading = matches!(past, Err(Missing::Loading));
         Ok(html! {
