@@ -16,8 +16,8 @@ mod tools;
 use administration::{cleanup, host_changes, operations, operators, site_restore};
 use docker::{
     builds, compose, compose_commands, compose_containers, compose_domains, compose_faults,
-    compose_routes, compose_schedules, compose_sites, compose_updates, docker_commands,
-    docker_pods, docker_volumes, random_compose, shared_images, tenants,
+    compose_releases, compose_routes, compose_schedules, compose_sites, compose_updates,
+    docker_commands, docker_pods, docker_volumes, random_compose, shared_images, tenants,
 };
 use libtest_mimic::Arguments;
 use network::{
@@ -173,6 +173,7 @@ const SHARDS: &[Shard] = &[
             ("docker_commands", OnCluster(docker_commands::FAULTS)),
             ("streams", OnCluster(streams::FAULTS)),
             ("compose_sites", OnCluster(compose_sites::TESTS)),
+            ("compose_releases", OnCluster(compose_releases::TESTS)),
             ("compose_routes", OnCluster(compose_routes::TESTS)),
             ("failures", OnCluster(failures::TESTS)),
         ],

@@ -493,7 +493,14 @@ volumes: {named: {}}
 services:
   db: {<<: *app, restart: always, volumes: ['named:/data']}
   job: {<<: *app, volumes: [/data]}
-  stopped: {<<: *app, restart: always, volumes: [/data]}";
+  stopped: {<<: *app, restart: always, volumes: [/data]}
+  site:
+    image: registry.rkube.local/web:1
+    restart: always
+    environment: {GREETING: '${GREETING:-first}'}
+    ports: ['8088:8080']
+    deploy: {update_config: {monitor: 1s}}
+    x-rkube: {domains: [old.test], port: 8080, https: false, routes: [{path: /a, strip_path: true}]}";
     std::fs::write(machine.data().with_file_name("compose.yaml"), file).unwrap();
     let each =
         |script: &str| machine.shell(&format!("for s in db job stopped; do {script}; done")).ok();
@@ -503,6 +510,23 @@ services:
     machine.shell(&format!("{earlier}ctl compose stop stopped")).ok();
     stop_up(&machine);
     start_up(&machine, "rkube");
+    let pods =
+        || machine.shell("rkubectl get pods -n old -o jsonpath={.items[*].metadata.uid}").ok();
+    let before = pods();
+    let plan = machine.shell("rkubectl compose up --dry-run 2>&1").ok();
+    assert!(!plan.contains("replace"), "{plan}");
+    machine.shell("rkubectl compose up --wait").ok();
+    assert_eq!(pods(), before);
+    let await_site = |greeting: &str| {
+        until(
+            &machine,
+            &format!("curl -fs --noproxy '*' -H 'host: old.test' localhost/a | grep {greeting}"),
+        );
+    };
+    machine.shell("GREETING=second rkubectl compose up --wait").ok();
+    await_site("second");
+    machine.shell("rkubectl compose rollback 1 --yes").ok();
+    await_site("first");
     let commands = [
         "start",
         "restart",

@@ -69,19 +69,22 @@ services:
         ],
     );
     assert_eq!(project.compose("ps -q db").ok(), db);
-    assert_eq!(project.names("secrets").lines().count(), 1);
-    assert_ne!(project.names("secrets"), secret);
+    let secrets = project.names("secrets");
+    assert!(
+        secrets.lines().count() == 2 && secrets.contains(&secret),
+        "a release keeps its Secret: {secrets}"
+    );
     eventually("the greeting", 20, || {
         (project.compose("logs --index 2 web").ok() == "web-2  | two\n").then_some(())
     });
 
     assert_has(&project.progress("down --remove-orphans"), &["cycle-old-1  Removed"]);
-    let kinds = "pods,deployments,jobs,services,secrets,networkpolicies,pvc";
+    let kinds = "pods,deployments,jobs,services,networkpolicies,pvc";
     assert_eq!(project.names(kinds), "persistentvolumeclaim/data\n");
     project.progress("up -d db");
     assert_eq!(project.compose("exec db cat /data/runs").ok(), "run\nrun\n");
     project.progress("down -v");
-    assert_eq!(project.names(kinds), "");
+    assert_eq!(project.names(&format!("{kinds},secrets,configmaps")), "");
 }
 
 fn stop_start_and_exec(cluster: &Cluster) {

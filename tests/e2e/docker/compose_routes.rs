@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 pub const TESTS: &[Test] = &[
+    ("a path keeps its escapes, an upload gets its 413, and up names a wrong protocol", details),
     ("the labels and files of Traefik respond as in Traefik", like_traefik),
     (
         "a guard that a user has added outlasts down, and their own Ingress reaches a service",
@@ -366,4 +367,51 @@ fn assert_sites(nodes: &[String], version: u8) {
             panic!("not all clients connect to version {version} at {node} of {nodes:?}: {errors}");
         }
     }
+}
+
+/// Responds with the request line.
+const ECHO: &str = r#"read -r request; while read -r header && [ ${#header} -gt 1 ]; do :; done
+printf 'HTTP/1.1 200 OK\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s' ${#request} "$request""#;
+
+fn details(cluster: &Cluster) {
+    let file = "
+configs: {respond: {file: respond}}
+services:
+  web:
+    <<: *once
+    command: [exec nc -ll -p 80 -e sh /respond]
+    configs: [respond]
+    restart: always
+    deploy: {update_config: {monitor: 1s}}
+    x-rkube: {domains: [details.localhost], port: 80, max_body: 1m, routes: [{path: /api, strip_path: true}]}";
+    let project = Project::new(cluster, "details", file);
+    project.file("respond", ECHO);
+    project.progress("up --wait");
+    let resolve = format!("details.localhost:443:{}", nodes(cluster)[0]);
+    let request = |path: &str, options: &[&str]| {
+        let url = format!("https://details.localhost{path}");
+        curl(&[&["-k", "--noproxy", "*", "--resolve", &resolve, &url], options].concat()).ok()
+    };
+    for rest in ["/a%2Fb", "/q/%2F/x", "/%FF", "/d%2Be%3Bf?g=%2F"] {
+        assert_eq!(request(&format!("/api{rest}"), &[]).trim(), format!("GET {rest} HTTP/1.1"));
+    }
+    assert_eq!(request("/api", &[]).trim(), "GET / HTTP/1.1");
+
+    project.file("body", &"0".repeat(2_000_000));
+    let body = format!("@{}", project.dir.path().join("body").display());
+    let upload = [
+        "--http2",
+        "--data-binary",
+        &body,
+        "-o",
+        "/dev/null",
+        "-w",
+        "%{http_version} %{http_code}",
+    ];
+    assert_eq!(request("/", &upload), "2 413");
+
+    // The first frame of an HTTP/2 server.
+    project.file("respond", r"printf '\0\0\0\4\0\0\0\0\0'; sleep 1");
+    assert_has(&project.compose("up --wait --wait-timeout 8").fails(), &["x-rkube.protocol"]);
+    project.progress("down -v -t 0");
 }

@@ -1,6 +1,7 @@
 //! A user with only the role `edit` builds and deploys, and reaches nothing outside the namespace.
 
 use super::compose::{copy_of_guestbook, fetch};
+use super::compose_project::assert_has;
 use crate::Test;
 use crate::cluster::{Cluster, Namespace};
 use crate::network::pod_network::restart_agent;
@@ -16,6 +17,7 @@ pub const TESTS: &[Test] = &[
     ("images_caches_and_volumes_of_another_namespace_are_out_of_reach", isolation),
     ("pod_security_network_policies_and_quota_apply_to_a_build", confinement),
     ("git_push_deploys_and_prune_removes_the_unused_builds", git_push),
+    ("editor_returns_to_an_earlier_release_without_its_files", rollback),
     ("docker_commands_use_the_images_of_the_namespace", docker_commands),
 ];
 
@@ -401,7 +403,7 @@ fn git_push(cluster: &Cluster) {
     std::fs::copy(home.join("kubeconfig"), home.join("blog.yaml")).unwrap();
     tenant.write(
         "work/compose.yaml",
-        "services: {web: {build: ., image: 'blog:${COMMIT}', stop_grace_period: 0s}}",
+        "services: {web: {build: ., image: 'blog:${RKUBE_COMMIT}', stop_grace_period: 0s}}",
     );
     let programs = std::path::Path::new(RKUBECTL).parent().unwrap();
     let sh = |script: &str| {
@@ -434,9 +436,17 @@ fn git_push(cluster: &Cluster) {
     push("echo 2 >/version").ok();
     assert_eq!(version(), "2\n");
 
-    assert_eq!(tenant.catalog()["images"].as_object().unwrap().len(), 2);
+    tenant.build(&format!("FROM {BASE}\nENV DEPLOYED=never\n"), &["-t", "blog:spare"]).ok();
+    assert_eq!(tenant.catalog()["images"].as_object().unwrap().len(), 3);
     let pruned = tenant.rkubectl(&["builder", "prune", "--images"]).ok();
     assert_eq!(pruned.matches("removed docker.io/library/blog:").count(), 1, "{pruned}");
+    assert_has(&pruned, &["blog:spare"]);
+    let commits =
+        tenant.rkubectl(&["compose", "-p", "blog", "releases", "--format={{.Commit}}"]).ok();
+    assert_eq!(
+        commits,
+        sh("cd work; git rev-parse --short HEAD~2; git rev-parse --short HEAD").ok()
+    );
     tenant.rkubectl(&["compose", "-p", "blog", "restart"]).ok();
     assert_eq!(version(), "2\n");
 }
@@ -464,4 +474,50 @@ fn docker_commands(cluster: &Cluster) {
     assert!(refusal.contains("it belongs to the cluster"), "{refusal}");
     docker(&["rmi", "app", "app:2"]).ok();
     assert_eq!(names(), "");
+}
+
+fn rollback(cluster: &Cluster) {
+    let tenant = Tenant::new(cluster, "way-back");
+    let service = r#"{build: ., entrypoint: [sh, -c, 'echo run $$FLAG; exec sleep 600'], env_file: [flags], stop_grace_period: 0s"#;
+    tenant.write(
+        "compose.yaml",
+        &format!(
+            "name: way-back
+secrets: {{token: {{file: token}}}}
+services:
+  worker: {service}, restart: always, secrets: [token]}}
+  job: {service}}}"
+        ),
+    );
+    let compose = |line: &str| {
+        tenant.rkubectl(&Vec::from_iter(
+            ["compose", "-p", "way-back"].into_iter().chain(line.split(' ')),
+        ))
+    };
+    for version in 1..=3 {
+        tenant.write("Dockerfile", &format!("FROM {BASE}\nENV IMAGE={version}\n"));
+        tenant.write("flags", &format!("FLAG={version}\n"));
+        tenant.write("token", &format!("hunter{version}\n"));
+        compose("up --build --wait").ok();
+    }
+    std::fs::remove_file(tenant.dir.path().join("compose.yaml")).unwrap();
+    tenant.rkubectl(&["builder", "prune", "--images"]).ok();
+    let releases = compose("releases --no-trunc").ok();
+    assert_has(&releases, &["way-back", "image", "variable FLAG", "token"]);
+    assert!(!releases.contains("hunter"), "{releases}");
+
+    assert_has(
+        &compose("rollback --dry-run").ok(),
+        &["returns to release 2", "Volumes stay as they are"],
+    );
+    assert_has(&compose("rollback 1").fails(), &["--yes"]);
+    assert_has(&compose("rollback 9 --yes").fails(), &["release 9"]);
+    compose("rollback 1 --yes").ok();
+    for service in ["worker", "job"] {
+        assert_has(&compose(&format!("exec {service} env")).ok(), &["IMAGE=1\n", "FLAG=1\n"]);
+    }
+    assert_eq!(compose("exec worker cat /run/secrets/token").ok(), "hunter1\n");
+    assert_has(&compose("logs --replaced worker").ok(), &["run 2", "run 3"]);
+    assert_has(&compose("releases").ok(), &["rollback to 1"]);
+    compose("down -v").ok();
 }

@@ -3,6 +3,7 @@
 mod application;
 mod backups;
 mod changes;
+mod compose;
 mod connection;
 mod lists;
 mod login;
@@ -25,6 +26,7 @@ pub const TESTS: &[Test] = &[
     ("terminal_runs_a_shell_vi_and_top", application::terminal),
     ("forbidden_panel_fails_alone", application::limited_user),
     ("scale_and_delete_ask_first", changes::actions),
+    ("compose_services_releases_and_containers_have_their_commands", compose::all),
     ("edit_is_checked_planned_applied_and_undone", changes::edit_and_undo),
     ("usage_volumes_search_download_drain_and_cron_jobs", operations::all),
     ("custom_resources_are_listed_filtered_and_sorted", lists::custom_resources),

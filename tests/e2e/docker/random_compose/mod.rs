@@ -1,5 +1,6 @@
 //! A user types random Compose commands without pauses, while calls to containerd are delayed or fail. A model of Docker
-//! predicts each container's state and files, the volume's data, and the release that each domain serves.
+//! predicts each container's state and files, the volume's data, and the releases that may answer the requests that
+//! run throughout.
 //!
 //! Timing differs between runs, so a seed repeats the commands but not the faults.
 

@@ -3,7 +3,7 @@
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub const PROJECTS: [&str; 2] = ["red", "blue"];
@@ -11,7 +11,7 @@ pub const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Service {
-    /// Has the project's domain, and starts first in an update.
+    /// Has the project's domain, and starts first in an update. Each of its releases changes the route's port.
     Web,
     /// Has a named volume.
     Db,
@@ -76,6 +76,23 @@ impl fmt::Display for Command {
     }
 }
 
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Signal {
+    Interrupt,
+    Hangup,
+    Kill,
+}
+
+impl Signal {
+    pub fn name(self) -> &'static str {
+        match self {
+            Signal::Interrupt => "SIGINT",
+            Signal::Hangup => "SIGHUP",
+            Signal::Kill => "SIGKILL",
+        }
+    }
+}
+
 /// Each action is valid in any state, so that any part of a sequence can be replayed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Action {
@@ -84,8 +101,12 @@ pub enum Action {
     Edit(Service),
     /// Writes into a container's files, and into its volume.
     Write(Service),
-    /// Presses Ctrl-C after some milliseconds, and then repeats the command.
-    Interrupt(Command, u64),
+    /// Sends a signal after some milliseconds, and then repeats the command.
+    Interrupt(Command, Signal, u64),
+    /// Deploys two new releases of a service at once. The second client starts some milliseconds later.
+    Race(Service, u64),
+    /// Returns to what the latest `up` of the whole project has deployed, or to that many before it.
+    RollBack(usize),
     /// Deploys a release of the site that crashes after it has opened its port, and takes it back in the file.
     BrokenRelease,
     /// Tries to deploy with the other project's domain.
@@ -101,6 +122,22 @@ pub struct Step {
     /// An index into [`PROJECTS`].
     pub project: usize,
     pub action: Action,
+}
+
+impl Action {
+    /// Whether the project's site has to serve every request meanwhile, if it was published before.
+    pub fn keeps_site(self) -> bool {
+        match self {
+            Action::Run(command) | Action::Interrupt(command, ..) => {
+                let spares_it =
+                    matches!(command.verb, Verb::Up | Verb::Recreate | Verb::Start | Verb::Remove);
+                spares_it || !command.services().contains(&Service::Web)
+            }
+            // A broken release gets requests until it crashes.
+            Action::BrokenRelease | Action::Outage(..) => false,
+            _ => true,
+        }
+    }
 }
 
 impl Step {
@@ -119,11 +156,14 @@ impl Step {
         ];
         let verb = verbs.choose_weighted(random, |(_, weight)| *weight).unwrap().0;
         let command = Command { verb, service: random.random_bool(0.4).then_some(service) };
+        let signal = *[Signal::Interrupt, Signal::Hangup, Signal::Kill].choose(random).unwrap();
         let actions = [
-            (Action::Run(command), 50),
+            (Action::Run(command), 45),
             (Action::Edit(service), 10),
             (Action::Write(service), 14),
-            (Action::Interrupt(command, random.random_range(20..1500)), 8),
+            (Action::Interrupt(command, signal, random.random_range(20..1500)), 9),
+            (Action::Race(service, random.random_range(0..500)), 4),
+            (Action::RollBack(random.random_range(0..3)), 5),
             (Action::BrokenRelease, 2),
             (Action::TakeDomain, 2),
             (Action::Outage(NODES.choose(random).unwrap(), command), 1),
@@ -142,9 +182,13 @@ impl fmt::Display for Step {
             Action::Run(command) => write!(f, "compose {command}"),
             Action::Edit(service) => write!(f, "edit {}", service.name()),
             Action::Write(service) => write!(f, "write in {}", service.name()),
-            Action::Interrupt(command, millis) => {
-                write!(f, "compose {command}, with Ctrl-C after {millis} ms, and again")
+            Action::Interrupt(command, signal, millis) => {
+                write!(f, "compose {command}, with {} after {millis} ms, and again", signal.name())
             }
+            Action::Race(service, millis) => {
+                write!(f, "compose up -d for two edits of {}, {millis} ms apart", service.name())
+            }
+            Action::RollBack(count) => write!(f, "compose rollback past {count} whole releases"),
             Action::BrokenRelease => write!(f, "compose up -d with a broken release"),
             Action::TakeDomain => write!(f, "compose up -d with the other project's domain"),
             Action::Outage(node, command) => {
@@ -165,11 +209,20 @@ pub struct Container {
     pub may_have_moved: bool,
 }
 
+/// The release of each service; 0 if absent.
+pub type Releases = BTreeMap<Service, u32>;
+
 /// A project, as Docker would have it.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
-    /// The releases in the Compose file; 0 if absent.
-    releases: BTreeMap<Service, u32>,
+    /// The releases in the Compose file.
+    pub file: Releases,
+    /// The greatest release that any file has had.
+    edits: u32,
+    /// The numbers in `compose releases` of what commands for the whole project have deployed.
+    pub history: BTreeMap<u32, Releases>,
+    /// The releases of the site that have run since `up` last reported it as published.
+    pub may_answer: BTreeSet<u32>,
     pub containers: BTreeMap<Service, Container>,
     /// What was last written into the volume.
     pub data: Option<u32>,
@@ -179,11 +232,12 @@ pub struct Model {
 
 impl Model {
     pub fn release_in_file(&self, service: Service) -> u32 {
-        self.releases.get(&service).copied().unwrap_or_default()
+        self.file.get(&service).copied().unwrap_or_default()
     }
 
     pub fn edit(&mut self, service: Service) {
-        *self.releases.entry(service).or_default() += 1;
+        self.edits += 1;
+        self.file.insert(service, self.edits);
     }
 
     pub fn running(&self, service: Service) -> Option<&Container> {
@@ -209,6 +263,16 @@ impl Model {
         for service in command.services() {
             self.apply_to(service, command.verb);
         }
+        if command == (Command { verb: Verb::DownWithVolumes, service: None }) {
+            self.history.clear();
+        }
+    }
+
+    /// The effect of `up` with another file.
+    pub fn deploy(&mut self, releases: Releases) {
+        let file = std::mem::replace(&mut self.file, releases);
+        self.apply(Command::UP);
+        self.file = file;
     }
 
     fn apply_to(&mut self, service: Service, verb: Verb) {
@@ -230,6 +294,7 @@ impl Model {
             self.data = None;
         }
         if service == Service::Web {
+            self.may_answer.extend(self.containers.get(&service).map(|web| web.release));
             self.is_published = matches!(verb, Verb::Up | Verb::Recreate);
         }
     }

@@ -1,12 +1,16 @@
 //! Executes steps on a real cluster, and compares the results with the model.
 
-use super::model::{Action, Command, Container, Model, PROJECTS, Service, Step, Verb};
+use super::model::{Action, Command, Container, Model, PROJECTS, Service, Signal, Step, Verb};
 use super::runtime::Faults;
 use crate::cluster::Cluster;
-use crate::docker::compose_project::Project;
+use crate::docker::compose_project::{Project, RKUBECTL};
+use crate::docker::visitor::Visitor;
 use crate::network::ingress::{nodes, site_page};
 use crate::outages::lost_nodes::KilledNode;
 use crate::run::{CommandOutput, eventually, finish, run};
+use rkube_api::object::owned_text;
+use rkube_testing::process::KillOnDrop;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,9 +21,10 @@ const TIMED_OUT: i32 = 124;
 const MAX_ATTEMPTS: usize = 4;
 /// How long a site may take to serve after another command than `up`, in seconds.
 const START_SECONDS: u64 = 45;
+const VISIT_PAUSE: Duration = Duration::from_millis(150);
 
-const SERVER: &str = "trap exit TERM; echo release $$RELEASE >/www/index.html; httpd -p 8080 -h /www; sleep 86400 & wait";
-const BROKEN_SERVER: &str = "httpd -p 8080 -h /www; sleep 0.5; exit 3";
+const SERVER: &str = "trap exit TERM; echo release $$RELEASE >/www/index.html; httpd -p $$PORT -h /www; sleep 86400 & wait";
+const BROKEN_SERVER: &str = "httpd -p $$PORT -h /www; sleep 0.5; exit 3";
 
 /// A user with two projects.
 pub struct User<'a> {
@@ -28,6 +33,7 @@ pub struct User<'a> {
     addresses: Vec<String>,
     projects: [Project<'a>; 2],
     models: [Model; 2],
+    visitors: [Visitor; 2],
     /// The last value that was written.
     written: u32,
 }
@@ -36,7 +42,18 @@ impl<'a> User<'a> {
     pub fn new(cluster: &'a Cluster, faults: &'a Faults) -> Self {
         let projects = PROJECTS.map(|name| Project::new(cluster, name, ""));
         let addresses = nodes(cluster);
-        User { cluster, faults, addresses, projects, models: Default::default(), written: 0 }
+        let visitors = PROJECTS.map(|name| {
+            Visitor::start(&format!("{name}.localhost"), "/", &addresses[0], VISIT_PAUSE)
+        });
+        User {
+            cluster,
+            faults,
+            addresses,
+            projects,
+            models: Default::default(),
+            visitors,
+            written: 0,
+        }
     }
 
     /// Removes everything that earlier steps have created.
@@ -45,6 +62,7 @@ impl<'a> User<'a> {
         for index in 0..PROJECTS.len() {
             self.save(index);
             self.projects[index].progress("down -v -t 0");
+            self.visitors[index].take();
         }
     }
 
@@ -52,7 +70,44 @@ impl<'a> User<'a> {
     ///
     /// # Panics
     /// The result differs from the model.
-    pub fn execute(&mut self, Step { project: index, action }: Step) {
+    pub fn execute(&mut self, step: Step) {
+        let were_published = self.models.each_ref().map(|model| model.is_published);
+        let failures = self.faults.failures().len();
+        self.act(step);
+        let has_outage =
+            matches!(step.action, Action::Outage(..)) || self.faults.failures().len() > failures;
+        for (index, was_published) in were_published.into_iter().enumerate() {
+            let is_own = index == step.project;
+            let keeps_site = !is_own || step.action.keeps_site();
+            let may_be_broken = is_own && step.action == Action::BrokenRelease;
+            self.check_visits(index, was_published && keeps_site && !has_outage, may_be_broken);
+        }
+    }
+
+    /// Compares the requests during a step with the releases that may have answered them.
+    fn check_visits(&mut self, index: usize, must_serve: bool, may_be_broken: bool) {
+        let model = &mut self.models[index];
+        let pages =
+            Vec::from_iter(model.may_answer.iter().map(|release| format!("release {release}\n")));
+        for visit in self.visitors[index].take() {
+            match visit {
+                Ok(page) => assert!(
+                    may_be_broken || pages.contains(&page),
+                    "{}: {page:?} is none of {pages:?}",
+                    PROJECTS[index]
+                ),
+                Err(error) => {
+                    assert!(!must_serve, "a request to {} failed: {error}", PROJECTS[index])
+                }
+            }
+        }
+        if model.is_published {
+            model.may_answer =
+                model.running(Service::Web).map(|web| web.release).into_iter().collect();
+        }
+    }
+
+    fn act(&mut self, Step { project: index, action }: Step) {
         match action {
             Action::Run(command) => self.run(index, command),
             Action::Edit(service) => {
@@ -60,7 +115,11 @@ impl<'a> User<'a> {
                 self.save(index);
             }
             Action::Write(service) => self.write(index, service),
-            Action::Interrupt(command, millis) => self.interrupt(index, command, millis),
+            Action::Interrupt(command, signal, millis) => {
+                self.interrupt(index, command, signal, millis)
+            }
+            Action::Race(service, millis) => self.race(index, service, millis),
+            Action::RollBack(count) => self.roll_back(index, count),
             Action::BrokenRelease => self.deploy_broken_release(index),
             Action::TakeDomain => self.take_domain(index),
             Action::Outage(node, command) => self.run_during_outage(index, node, command),
@@ -74,17 +133,21 @@ impl<'a> User<'a> {
 
     /// Writes the Compose file, with the domain of the project `owner` and a script for the site.
     fn save_with(&self, index: usize, owner: &str, site: &str) {
+        let release = |service: Service| self.models[index].release_in_file(service);
+        let port = |service: Service| 8000 + release(service);
         let service = |service: Service, script: &str, keys: &str| {
-            let release = self.models[index].release_in_file(service);
             format!(
-                "  {}: {{<<: *once, command: ['{script}'], environment: {{RELEASE: {release}}}, \
+                "  {}: {{<<: *once, command: ['{script}'], environment: {{RELEASE: {}, PORT: {}}}, \
                  stop_grace_period: 1s, {keys}}}\n",
-                service.name()
+                service.name(),
+                release(service),
+                port(service),
             )
         };
         let site_keys = format!(
-            "restart: always, x-rkube: {{domains: [{owner}.localhost], port: 8080}}, \
-             deploy: {{update_config: {{monitor: 4s}}}}"
+            "restart: always, x-rkube: {{domains: [{owner}.localhost], port: {}}}, \
+             deploy: {{update_config: {{monitor: 4s}}}}",
+            port(Service::Web)
         );
         let services = [
             service(Service::Web, site, &site_keys),
@@ -118,6 +181,81 @@ impl<'a> User<'a> {
         let model = &mut self.models[index];
         assert_eq!(output.code == 0, model.accepts(command), "{output:?}");
         model.apply(command);
+        self.observe(index, &output);
+        if command == Command::UP {
+            self.remember_release(index);
+        }
+    }
+
+    /// The numbers and commits of a project's releases that have this outcome, or any if it is empty.
+    fn releases(&self, index: usize, outcome: &str) -> BTreeMap<u32, String> {
+        let lines = self.projects[index].compose("releases --format json").ok();
+        let all = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let chosen = all.filter(|release| outcome.is_empty() || release["Outcome"] == outcome);
+        let entry = |release: Value| {
+            (release["Number"].as_u64().unwrap() as u32, owned_text(&release["Commit"]))
+        };
+        chosen.map(entry).collect()
+    }
+
+    fn remember_release(&mut self, index: usize) {
+        let (latest, _) = self.releases(index, "").pop_last().expect("a release");
+        assert!(
+            self.releases(index, "deployed").contains_key(&latest),
+            "release {latest} is not deployed"
+        );
+        let model = &mut self.models[index];
+        model.history.insert(latest, model.file.clone());
+    }
+
+    fn roll_back(&mut self, index: usize, count: usize) {
+        let recorded = self.releases(index, "deployed");
+        let history = self.models[index].history.iter().rev();
+        let mut history = history.filter(|(number, _)| recorded.contains_key(number));
+        let Some((number, releases)) = history.nth(count) else { return };
+        let releases = releases.clone();
+        let output = self
+            .despite_faults(|| self.projects[index].compose(&format!("rollback {number} --yes")));
+        assert_eq!(output.code, 0, "{output:?}");
+        self.models[index].deploy(releases);
+        self.observe(index, &output);
+    }
+
+    fn race(&mut self, index: usize, service: Service, millis: u64) {
+        let failures = self.faults.failures().len();
+        let clients = [("a", 0), ("b", millis)].map(|(name, delay)| {
+            self.models[index].edit(service);
+            self.save(index);
+            let directory = self.projects[index].dir.path();
+            std::fs::copy(directory.join("compose.yaml"), directory.join(name)).unwrap();
+            let mut command = self.projects[index].command(&["-f", name, "up", "-d"]);
+            command.env("RKUBE_COMMIT", name);
+            let client = std::thread::spawn(move || {
+                std::thread::sleep(Duration::from_millis(delay));
+                finish(&mut command, name)
+            });
+            (name, self.models[index].file.clone(), client)
+        });
+        let mut clients = clients.map(|(name, file, client)| (name, file, client.join().unwrap()));
+        let (_, last) = self.releases(index, "").pop_last().expect("a release");
+        clients.sort_by_key(|(name, ..)| *name == last);
+        let [(_, overtaken, first), (_, file, second)] = clients;
+        let model = &mut self.models[index];
+        model.deploy(overtaken);
+        model.file = file;
+        model.apply(Command::UP);
+        self.save(index);
+        if self.faults.failures().len() > failures {
+            return self.run(index, Command::UP);
+        }
+        assert!(first.code == 0 || first.stderr.contains("another command"), "{first:?}");
+        assert_eq!(second.code, 0, "{second:?}");
+        self.observe(index, &second);
+    }
+
+    /// Notes whether a command has reported the site as published.
+    fn observe(&mut self, index: usize, output: &CommandOutput) {
+        let model = &mut self.models[index];
         model.is_published &= output.stderr.contains("Published at");
         // A node that has just returned may be late, if `up` says so.
         for warning in output.stderr.lines().filter(|line| line.contains("does not serve")) {
@@ -146,25 +284,44 @@ impl<'a> User<'a> {
         }
     }
 
-    fn interrupt(&mut self, index: usize, command: Command, millis: u64) {
+    fn interrupt(&mut self, index: usize, command: Command, signal: Signal, millis: u64) {
         let line = command.to_string();
-        let mut process = self.projects[index].command(&Vec::from_iter(line.split(' ')));
-        let mut process = process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let mut process = self.projects[index].prepare(std::process::Command::new(RKUBECTL));
+        process.arg("compose").args(line.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut process = KillOnDrop(process.spawn().unwrap());
         // The time is the step's input, not a wait for a condition.
         std::thread::sleep(Duration::from_millis(millis));
-        run("kill", &["-INT", &process.id().to_string()]).ok();
-        assert_ne!(process.wait().unwrap().code(), Some(TIMED_OUT));
+        run("kill", &["-s", signal.name(), &process.0.id().to_string()]).ok();
+        eventually("the end of the interrupted command", 120, || process.0.try_wait().unwrap());
         if matches!(command.verb, Verb::Up | Verb::Recreate) {
-            self.assert_nothing_is_missing(index);
+            if signal == Signal::Kill {
+                self.await_restarting_services(index);
+            } else {
+                self.assert_nothing_is_missing(index);
+            }
         }
         self.run(index, command);
     }
 
-    /// Asserts that each service that had a container still has one, of whichever release.
+    /// Waits until each service with a restart policy that has run does so again, in whichever release.
+    fn await_restarting_services(&self, index: usize) {
+        for service in [Service::Web, Service::Db] {
+            if self.models[index].running(service).is_some() {
+                eventually(&format!("{service:?} without its client"), START_SECONDS, || {
+                    self.states(index).get(&service).filter(|runs| **runs).copied()
+                });
+            }
+        }
+    }
+
+    /// Asserts that each service that had a container still has a workload, of whichever release.
     fn assert_nothing_is_missing(&self, index: usize) {
-        let states = self.states(index);
+        let workloads = self.projects[index].names("deployments,jobs");
         for service in self.models[index].containers.keys() {
-            assert!(states.contains_key(service), "{service:?} is missing from {states:?}");
+            assert!(
+                workloads.contains(&format!("/{}\n", service.name())),
+                "{service:?} is missing from {workloads}"
+            );
         }
     }
 

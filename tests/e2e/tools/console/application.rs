@@ -119,7 +119,5 @@ pub fn limited_user(cluster: &Cluster) {
     browser.find("region", "Resources").shows("Running");
     browser.find("region", "Details").shows("web:1");
 
-    // An action has the user's permissions too.
-    browser.find("button", "Delete").click();
-    browser.find("dialog", "Delete").shows("\"alice\" cannot");
+    browser.main().lacks("Delete").lacks("Restart").lacks("Edit");
 }

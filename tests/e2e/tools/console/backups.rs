@@ -39,13 +39,17 @@ pub fn restore() {
         backups.find("button", label).click();
         confirm(&browser, label);
     }
-    data.wait("the backup and its verification", |text| text.matches(" ago").count() == 2);
+    data.shows("Backup succeeded").shows("Verification succeeded");
+    data.wait("the times of both", |text| text.matches(" ago").count() == 4);
 
     project.sh("db", "echo damaged >/data/note");
     backups.find("button", "Restore").click();
     browser.page().with_text("dialog", "").shows("loses all later writes");
     confirm(&browser, "Restore");
     assert_eq!(project.sh("db", "cat /data/note"), "saved\n");
+    backups.shows("Previous data");
+    browser.goto(&console.url("/objects/notes/persistentvolumeclaims/data"));
+    browser.find("region", "Data").shows("Restore succeeded");
     assert_eq!(browser.take_errors(), [""; 0]);
     project.progress("down -v -t 0");
     cluster.stop_and_check_cleanup();
