@@ -514,7 +514,8 @@ services:
         || machine.shell("rkubectl get pods -n old -o jsonpath={.items[*].metadata.uid}").ok();
     let before = pods();
     let plan = machine.shell("rkubectl compose up --dry-run 2>&1").ok();
-    assert!(!plan.contains("replace"), "{plan}");
+    let summary = plan.lines().find(|line| line.starts_with("Plan: ")).expect(&plan);
+    assert!(summary.ends_with(" to change.") && !summary.contains(','), "{plan}");
     machine.shell("rkubectl compose up --wait").ok();
     assert_eq!(pods(), before);
     let await_site = |greeting: &str| {
