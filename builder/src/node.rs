@@ -32,6 +32,8 @@ pub trait Node: Send + Sync + 'static {
     async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox>;
     /// How many processes of a sandbox the OOM killer has terminated, as far as the kernel counts them.
     fn oom_kills(&self, sandbox: &Sandbox) -> u64;
+    /// Whether a sandbox has at some time used all the memory that it may.
+    fn has_reached_memory_limit(&self, sandbox: &Sandbox) -> bool;
     /// Removes a sandbox with its containers.
     async fn remove_sandbox(&self, sandbox: Sandbox);
     /// Waits until the node needs the build's resources for its pods, and returns the reason.

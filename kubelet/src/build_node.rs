@@ -1,8 +1,10 @@
 //! Connects a build to the node's images and sandboxes.
 
 use crate::context::Context;
+use crate::diagnostics::oom;
 use crate::egress::Egress;
 use crate::eviction::preemption::RunningBuild;
+use crate::host::cgroup::MemoryPeak;
 use crate::images::sharing::Viewer;
 use crate::pod::execution::build_sandbox;
 use crate::tenants::BuildPod;
@@ -117,12 +119,12 @@ impl Node for BuildNode {
     }
 
     fn oom_kills(&self, sandbox: &Sandbox) -> u64 {
-        let Some(metadata) = &sandbox.config.metadata else { return 0 };
-        let cgroup = self.context.config.cgroup_of(&metadata.uid);
-        if cgroup.is_empty() {
-            return 0;
-        }
-        self.context.cgroups.memory_peak(&cgroup).map_or(0, |peak| peak.kills)
+        memory_peak(&self.context, sandbox).map_or(0, |peak| peak.kills)
+    }
+
+    fn has_reached_memory_limit(&self, sandbox: &Sandbox) -> bool {
+        let peak = memory_peak(&self.context, sandbox);
+        oom::reached(peak, peak.and_then(|peak| peak.limit))
     }
 
     async fn remove_sandbox(&self, sandbox: Sandbox) {
@@ -134,4 +136,12 @@ impl Node for BuildNode {
     async fn preemption(&self) -> anyhow::Error {
         self.running.preemption().await
     }
+}
+
+fn memory_peak(context: &Context, sandbox: &Sandbox) -> Option<MemoryPeak> {
+    let cgroup = context.config.cgroup_of(&sandbox.config.metadata.as_ref()?.uid);
+    if cgroup.is_empty() {
+        return None;
+    }
+    context.cgroups.memory_peak(&cgroup)
 }

@@ -40,6 +40,8 @@ use tokio::net::unix::pipe;
 const SHELL: &str = "/bin/sh";
 /// The first and the longest delay between requests for the status of a container whose output has ended.
 const STATUS_DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(250));
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 
 impl Build {
     /// Executes a command, and reports its output as that of step `number`.
@@ -54,12 +56,17 @@ impl Build {
         let exited = self.run_container(config, &sandbox, (snapshot, run.network), number).await;
         // The runtime can miss a kill that immediately precedes the exit.
         let has_new_kill = self.node.oom_kills(&sandbox) > earlier_kills;
+        let has_reached_limit = self.node.has_reached_memory_limit(&sandbox);
         let memory_limit = sandbox.memory_limit;
         self.sandboxes.give_back(sandbox, run.network);
         drop((permit, mounts));
         match exited? {
             // A shell may succeed although one of its children was killed. Such a result must not be cached.
             Container { reason, .. } if has_new_kill || reason == "OOMKilled" => {
+                return Err(out_of_memory(memory_limit));
+            }
+            // cgroup v1 does not count the kill in the sandbox either.
+            Container { exit_code: KILLED, .. } if has_reached_limit => {
                 return Err(out_of_memory(memory_limit));
             }
             Container { exit_code: 0, .. } => {}

@@ -71,7 +71,7 @@ impl Facts {
 }
 
 /// Whether a cgroup ran out of memory at a limit. cgroup v1 does not count that, so its peak decides.
-fn reached(cgroup: Option<MemoryPeak>, limit: Option<u64>) -> bool {
+pub fn reached(cgroup: Option<MemoryPeak>, limit: Option<u64>) -> bool {
     let (Some(cgroup), Some(limit)) = (cgroup, limit) else { return false };
     match cgroup.limit_ooms {
         Some(count) => count > 0,

@@ -13,7 +13,7 @@ use std::time::Duration;
 pub const TESTS: &[Test] = &[
     ("a route and a port move when their new container is ready", routes),
     ("a second command waits for the first and its migration", concurrent_commands),
-    ("a client that has lost the lock changes nothing more", frozen_client),
+    ("a client that has lost the lock changes nothing more (make soak NAME=waits)", frozen_client),
     ("a service is replaced although its client dies", dead_client),
     ("ps shows the image that runs, and up reverts foreign changes", drift),
 ];

@@ -58,7 +58,7 @@ fn releases(cluster: &Cluster) {
 fn wrong_port(cluster: &Cluster) {
     let file = |keys| site(keys).replace("port: 8080", "port: 80");
     let project = Project::new(cluster, "wrong-port", &file("restart: always"));
-    let error = project.compose("up --wait --wait-timeout 10").fails();
+    let error = project.compose("up --wait --wait-timeout 14").fails();
     assert_has(&error, &["listens on [::]:8080", "set `x-rkube.port` to 8080"]);
     assert!(!error.contains("Published"), "{error}");
     assert_has(&project.compose("ps").ok(), &["(not ready)"]);

@@ -181,6 +181,7 @@ fn retagging(cluster: &Cluster) {
 }
 
 fn expiry(cluster: &Cluster) {
+    const BEYOND_THE_BUDGET: u64 = 1 << 50;
     let test = Fixture::new(cluster, "expiry", "expiring:0");
     let builder = &test.nodes[0];
     test.build(builder, "0", &[]).ok();
@@ -208,7 +209,9 @@ fn expiry(cluster: &Cluster) {
     };
     eventually("the oldest build loses its name on all nodes", 60, || {
         let age = |catalog: &mut Catalog| {
-            catalog.images.get_mut(&oldest).unwrap().built = Some(jiff::Timestamp::UNIX_EPOCH);
+            let entry = catalog.images.get_mut(&oldest).unwrap();
+            entry.built = Some(jiff::Timestamp::UNIX_EPOCH);
+            entry.layer_bytes = BEYOND_THE_BUDGET;
         };
         if let Some(map) = Catalog::edit(Some(&test.catalog_map()), age).unwrap() {
             let program = env!("CARGO_BIN_EXE_rkubectl");
@@ -216,6 +219,11 @@ fn expiry(cluster: &Cluster) {
         }
         let names = names();
         (names.len() == 10 && !names.contains("0")).then_some(())
+    });
+    eventually("the event of the expiry", 20, || {
+        let events =
+            cluster.rkubectl(&["get", "events", "-A", "--field-selector=reason=BuildExpired"]).ok();
+        events.contains("expiring:0").then_some(())
     });
 
     test.rkubectl(&["create", "deployment", "idle", "--image=expiring:3", "--replicas=0"]).ok();

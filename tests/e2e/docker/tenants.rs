@@ -380,10 +380,9 @@ fn confinement(cluster: &Cluster) {
     assert!(build("RUN true", &[]).fails().contains("exceeded quota"));
     cluster.apply(&json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small", "namespace": tenant.name},
         "spec": {"limits": [{"type": "Container", "default": {"memory": "40Mi"}}]}}).to_string());
-    assert!(
-        build("RUN dd if=/dev/zero of=/dev/null bs=80M count=1", &[])
-            .fails()
-            .contains("out of memory")
+    assert_has(
+        &build("RUN dd if=/dev/zero of=/dev/null bs=80M count=1", &[]).fails(),
+        &["out of memory"],
     );
 
     // The agent deletes the pod of a client that is gone.
