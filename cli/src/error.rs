@@ -61,6 +61,16 @@ impl Error {
         self.status().is_some_and(|s| s.code == 404)
     }
 
+    /// Whether the server returned Unauthorized.
+    pub fn is_unauthorized(&self) -> bool {
+        self.status().is_some_and(|s| s.code == 401)
+    }
+
+    /// Whether the server returned Gone or Expired.
+    pub fn is_gone(&self) -> bool {
+        self.status().is_some_and(|s| s.code == 410)
+    }
+
     /// Whether the server returned Forbidden.
     pub fn is_forbidden(&self) -> bool {
         self.status().is_some_and(|s| s.code == 403)

@@ -19,7 +19,9 @@ impl Page {
         let key = format!("rules {namespace}");
         let review =
             self.poll(&key, POLL_INTERVAL, async move |c| c.http.post(REVIEWS, &review).await);
-        let (Ok(review), Ok(resource)) = (review, self.resource(ty)) else { return false };
+        let resource = self.resource(ty);
+        let Ok(review) = review else { return false };
+        let Ok(resource) = resource else { return false };
         denies(&review["status"], verbs, &resource.plural)
     }
 }

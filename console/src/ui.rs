@@ -92,7 +92,7 @@ pub fn error(error: &Error) -> Markup {
     let message = error.unprefixed();
     if error.is_forbidden() {
         callout(Tone::Neutral, icons::LOCK, html! { strong { "Access denied. " } (message) })
-    } else if error.status().is_some_and(|status| status.code == 401) {
+    } else if error.is_unauthorized() {
         notice(
             Tone::Error,
             "The cluster does not accept your credentials. They have expired, or were revoked. Ask an administrator for a new \

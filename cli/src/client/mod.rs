@@ -370,7 +370,7 @@ impl Http {
     /// The cause of an interrupted stream. A server closes the connections of a user who has been revoked.
     pub async fn explain_interruption(&self, connection_error: Error) -> Error {
         match tokio::time::timeout(CONNECT_TIMEOUT, self.get("/version")).await {
-            Ok(Err(error)) if error.status().is_some_and(|status| status.code == 401) => error,
+            Ok(Err(error)) if error.is_unauthorized() => error,
             _ => connection_error,
         }
     }

@@ -92,5 +92,5 @@ fn revision_of(object: &Value) -> Option<String> {
 
 /// Whether the error reports that a watch's revision has expired (410 Gone).
 pub(super) fn is_gone(e: &Error) -> bool {
-    e.status().is_some_and(|status| status.code == 410)
+    e.is_gone()
 }

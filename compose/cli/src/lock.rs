@@ -216,7 +216,7 @@ pub async fn protect<T>(
         () = hold.lost.cancelled() => Err(lost_lock()),
     };
     result.map_err(|error| {
-        let is_fenced = error.status().is_some_and(|status| status.code == 410);
+        let is_fenced = error.is_gone();
         if !is_fenced {
             return error;
         }
@@ -238,7 +238,7 @@ pub async fn complete<T>(
     result
 }
 
-/// For what follows [`protect`] or a rehearsal, after which an interrupt no longer ends the process by itself.
+/// Executes `work` until an interrupt. Once a command has handled signals, as [`protect`] does, they no longer end the process.
 pub async fn interruptible<T>(
     session: &Session<'_>,
     work: impl Future<Output = Result<T>>,

@@ -42,7 +42,9 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
                         @if !dialog.is_valid { span.error.toned { "Enter a whole number, 0 or more." } }
                         @else if replicas == 0 { span.warning.toned { "All pods will be deleted." } }
                     }
-                    @if let (Action::Scale { target, .. }, Ok(_)) = (action, &command) { (autoscalers(page, target)) }
+                    @if command.is_ok() {
+                        @if let Action::Scale { target, .. } = action { (autoscalers(page, target)) }
+                    }
                 }
                 div.outcome aria-live="polite" data-key="outcome" tabindex=[action.has_plan().then_some(0)] {
                     (outcome(stage, namespace))
