@@ -478,7 +478,7 @@ services:
     until(&machine, "rkubectl get pod bare | grep '1/1 *Running *1 '");
     until(&machine, "tail -n 1 saved/log | grep started");
     shell("pkill -INT -o -f '^[^ ]*rkube up'");
-    until(&machine, "grep 'waiting for slow/db-.* (up to 600 s); Ctrl-C kills them' log");
+    until(&machine, "grep 'waiting for .*slow/db-.* (up to 600 s); Ctrl-C kills them' log");
     stop_up(&machine);
     assert_eq!(shell("cat saved/log"), "started\nhook\nsaved\nstarted\nhook\n");
 }
