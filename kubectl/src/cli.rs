@@ -500,8 +500,9 @@ mod tests {
             let error = usage_error(&format!("rkubectl {line}"));
             assert!(error.ends_with(&format!("\n\nDid you mean this?\n\t{meant}")), "{error}");
         }
-        assert!(usage_error("rkubectl commit web").contains("docs/migration.md"));
-        assert!(usage_error("rkubectl docker stats").contains("docs/migration.md"));
+        assert!(usage_error("rkubectl commit web").contains("Dockerfile"));
+        assert!(usage_error("rkubectl docker -n shop network connect a b").contains("--network"));
+        assert!(usage_error("rkubectl docker rm -s x").contains("unknown shorthand flag"));
         assert!(!usage_error("rkubectl run web --image=nginx -d").contains("docker"));
     }
 

@@ -82,6 +82,7 @@ const SHARDS: &[Shard] = &[
             ("runtime", OnCluster(runtime::TESTS)),
             ("docker_pods", OnCluster(docker_pods::TESTS)),
             ("docker_commands", OnCluster(docker_commands::TESTS)),
+            ("one_docker", OnCluster(docker::one_docker::TESTS)),
             ("docker_files", OnCluster(docker::docker_files::TESTS)),
             ("usage", OnCluster(usage::TESTS)),
             ("claims", OnCluster(claims::TESTS)),

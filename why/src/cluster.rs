@@ -1,7 +1,9 @@
 //! What a rule can read. Every object that it returns has `apiVersion` and `kind`.
 
 use crate::cache::{Cache, Format, Request, Response};
-use crate::collection::{Collection, EVENT_REASON, EVENT_SUBJECT, Item, POD_CLAIM};
+use crate::collection::{
+    Collection, EVENT_REASON, EVENT_SUBJECT, INGRESS_HOST, Item, POD_CLAIM, hosts_of,
+};
 use crate::nearest::nearest;
 use crate::object::{ObjectRef, last_seen, time};
 use crate::source::ReadError;
@@ -15,7 +17,7 @@ use rkube_wire::history::REDACTED_ANNOTATION;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// The number of lines, and of bytes, that are read from the end of a log.
 const LOG_LINES: u32 = 50;
@@ -204,6 +206,20 @@ impl<'a> Cluster<'a> {
         users.filter(|pod| *pod.namespace == *within).map(Item::value).collect()
     }
 
+    /// The Ingresses that have a host in common with one, including itself. They are those of its namespace if no others can be read.
+    pub fn ingresses_sharing_hosts(&self, ingress: &Value) -> Vec<&'a Value> {
+        let all = self.quietly(|| self.all(kinds::INGRESS, "", Format::List));
+        let Some(all) = all.or_else(|| self.all(kinds::INGRESS, namespace(ingress), Format::List))
+        else {
+            return Vec::new();
+        };
+        let sharing =
+            hosts_of(ingress).into_iter().flat_map(|host| all.with_term(INGRESS_HOST, host));
+        let by_name =
+            BTreeMap::from_iter(sharing.map(|item| ((&item.namespace, &item.name), item)));
+        by_name.into_values().map(Item::value).collect()
+    }
+
     /// Records that a selection has returned `pod` in place of `others`.
     pub(crate) fn represent(&self, pod: ObjectRef, others: Vec<ObjectRef>) {
         self.represented.borrow_mut().insert(pod, others);
@@ -221,7 +237,11 @@ impl<'a> Cluster<'a> {
         let name = name(object);
         let namespace = namespace(object);
         let all = match self.cache.collection(kinds::EVENT, namespace) {
-            Some(all) => all.with_term(EVENT_SUBJECT, name).map(Item::value).collect(),
+            Some(all) => {
+                // Projects have objects of the same names, and the events of a node are in any namespace.
+                let is_near = |item: &&Item| namespace.is_empty() || *item.namespace == *namespace;
+                all.with_term(EVENT_SUBJECT, name).filter(is_near).map(Item::value).collect()
+            }
             None => {
                 let fields = format!("involvedObject.kind={kind},involvedObject.name={name}");
                 Vec::from_iter(self.list_where(kinds::EVENT, namespace, &fields).unwrap_or(&[]))

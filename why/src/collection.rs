@@ -3,18 +3,19 @@
 //! A pod takes 40 kB as a [`Value`]. Each item is therefore kept as compressed JSON, with the few fields by which rules
 //! look it up, and is decoded when a rule reads it. The engine releases decoded items between evaluations.
 
-use rkube_api::object::{claims_of, controller, name, namespace, text};
+use rkube_api::object::{claims_of, controller, list, name, namespace, text};
 use rkube_api::selector::{LabelSelector, Operator};
 use serde_json::Value;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The index terms of an event and of a pod. None of them is a valid label key.
+/// The index terms of an event, a pod and an Ingress. None of them is a valid label key.
 pub const EVENT_SUBJECT: &str = ".involvedObject.name";
 pub const EVENT_REASON: &str = ".reason";
 pub const POD_CLAIM: &str = ".claimName";
+pub const INGRESS_HOST: &str = ".host";
 
 /// This many consecutive items are compressed with the first of them as dictionary. Servers list replicas together.
 const ITEMS_PER_BASE: usize = 32;
@@ -123,8 +124,15 @@ fn terms(object: &Value) -> Vec<String> {
             claims.dedup();
             claims.iter().map(|claim| term(POD_CLAIM, claim)).collect()
         }
+        "Ingress" => hosts_of(object).iter().map(|host| term(INGRESS_HOST, host)).collect(),
         _ => Vec::new(),
     }
+}
+
+/// The hosts of an Ingress. An empty one stands for a rule without a host, or for the default backend.
+pub fn hosts_of(ingress: &Value) -> BTreeSet<&str> {
+    let fallback = ingress["spec"]["defaultBackend"].is_object().then_some("");
+    list(&ingress["spec"]["rules"]).iter().map(|rule| text(&rule["host"])).chain(fallback).collect()
 }
 
 fn term(key: &str, value: &str) -> String {

@@ -15,7 +15,7 @@ pub(crate) use audience::{Namespaces, build_query};
 pub(crate) use catalog::publish_build;
 pub use catalog::{lend, publish, unpublish};
 pub use credentials::{credentials, pull_secret, registry_of_server};
-pub use prune::prune;
+pub use prune::{UnusedBuild, prune};
 pub use rkube_api::extensions::images::{Image, PullPolicy};
 
 use crate::build_pod::{Placement, PodNetwork};

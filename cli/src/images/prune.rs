@@ -26,7 +26,10 @@ const POD_SPECS: [(&str, &str, &str); 9] = [
 ];
 
 /// Removes the builds that no pod, workload, rollout revision or Compose release names. Returns their names, or else their digests.
-pub async fn prune(ctx: &Context) -> Result<Vec<String>> {
+pub async fn prune(
+    ctx: &Context,
+    is_selected: impl Fn(UnusedBuild) -> bool,
+) -> Result<Vec<String>> {
     let stored = read(ctx).await?;
     let before = stored_catalogs(stored.as_ref())?;
     let used = used_images(ctx.http().await?, &Scope::of(ctx).await?).await?;
@@ -40,6 +43,7 @@ pub async fn prune(ctx: &Context) -> Result<Vec<String>> {
                 catalog
                     .unused_builds(&used)
                     .into_iter()
+                    .filter(|digest| is_selected(UnusedBuild::of(catalog, digest)))
                     .map(|digest| (owner, digest, labels(catalog, digest))),
             );
         }
@@ -58,6 +62,19 @@ pub async fn prune(ctx: &Context) -> Result<Vec<String>> {
     unused.retain(|(owner, digest, _)| !after.entry(*owner).images.contains_key(*digest));
     let removed = BTreeSet::from_iter(unused.into_iter().flat_map(|(.., labels)| labels));
     Ok(removed.into_iter().cloned().collect())
+}
+
+/// What [`prune`] knows about a build that it could remove.
+pub struct UnusedBuild {
+    pub has_name: bool,
+    pub built: Option<jiff::Timestamp>,
+}
+
+impl UnusedBuild {
+    fn of(catalog: &Catalog, digest: &str) -> Self {
+        let has_name = catalog.names.values().any(|named| named == digest);
+        UnusedBuild { has_name, built: catalog.images.get(digest).and_then(|entry| entry.built) }
+    }
 }
 
 /// The names of an image, or else its digest.

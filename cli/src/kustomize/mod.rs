@@ -20,6 +20,7 @@ use crate::kustomize::kustomization::{Kustomization, SUPPORTED_FIELDS};
 use crate::kustomize::resource::{Res, Result, plain};
 pub use fields::cluster_scoped as lives_outside_of_namespaces;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 const KUSTOMIZATION_FILE_NAMES: [&str; 3] =
@@ -196,10 +197,11 @@ impl Builder<'_> {
         let component = k.text("kind") == "Component";
         self.ancestors.push(k.dir.clone());
         let mut all = given;
+        let mut positions = all.iter().map(identity).zip(0..).collect();
         for field in ["resources", "bases"] {
             for entry in k.list(field) {
                 let name = entry.as_str().ok_or_else(|| format!("{field}: a path is expected"))?;
-                self.accumulate(&k, name, &mut all)?;
+                self.accumulate(&k, name, &mut all, &mut positions)?;
             }
         }
         for entry in k.list("components") {
@@ -224,7 +226,13 @@ impl Builder<'_> {
         Ok(Layer { resources: all, sort })
     }
 
-    fn accumulate(&mut self, k: &Kustomization, name: &str, all: &mut Vec<Res>) -> Result<()> {
+    fn accumulate(
+        &mut self,
+        k: &Kustomization,
+        name: &str,
+        all: &mut Vec<Res>,
+        positions: &mut HashMap<[String; 4], usize>,
+    ) -> Result<()> {
         if name.contains("://") || name.starts_with("github.com/") || name.starts_with("git@") {
             return Err(format!(
                 "accumulating resources: {name}: remote resources are not fetched: download them and \
@@ -254,7 +262,8 @@ impl Builder<'_> {
                     res.kind()
                 ));
             }
-            if let Some(twin) = all.iter().find(|other| same_id(other, &res)) {
+            if let Some(index) = positions.insert(identity(&res), all.len()) {
+                let twin = &all[index];
                 let id = format!(
                     "{}.{}.{}/{}.{}",
                     twin.kind(),
@@ -273,9 +282,6 @@ impl Builder<'_> {
     }
 }
 
-fn same_id(a: &Res, b: &Res) -> bool {
-    let of = |r: &Res| {
-        (r.kind().to_owned(), r.group().to_owned(), r.name().to_owned(), r.namespace().to_owned())
-    };
-    of(a) == of(b)
+fn identity(res: &Res) -> [String; 4] {
+    [res.kind(), res.group(), res.name(), res.namespace()].map(String::from)
 }

@@ -3,6 +3,7 @@
 use super::fields::{pod_spec, visit};
 use crate::kustomize::resource::Res;
 use serde_json::Value;
+use std::collections::{BTreeSet, HashMap};
 
 /// The referenced kind, the referring kind and the path of the reference. `pods` stands for every kind with a pod spec;
 /// its paths are relative to that spec.
@@ -71,9 +72,19 @@ const REFERENCES: [(&str, &str, &str); 58] = [
     ("Secret", "PodTemplate", "template/spec/volumes/secret/secretName"),
 ];
 
+/// The renamed objects, by each of their names.
+type Targets<'a> = HashMap<&'a str, Vec<&'a Res>>;
+
 /// Updates all references to renamed objects.
 pub(super) fn fix(all: &mut [Res]) {
-    let targets: Vec<Res> = all.iter().filter(|r| !r.previous_names.is_empty()).cloned().collect();
+    let renamed: Vec<Res> = all.iter().filter(|r| !r.previous_names.is_empty()).cloned().collect();
+    let mut targets = Targets::new();
+    for res in &renamed {
+        let previous = res.previous_names.iter().map(|(name, _)| name.as_str());
+        for name in BTreeSet::from_iter(previous.chain([res.name()])) {
+            targets.entry(name).or_default().push(res);
+        }
+    }
     for res in all.iter_mut() {
         let kind = res.kind().to_owned();
         let namespace = res.namespace().to_owned();
@@ -102,7 +113,7 @@ fn role_fits(res: &Res, target: &str, path: &str) -> bool {
     }
 }
 
-fn update_reference(place: &mut Value, kind: &str, namespace: &str, targets: &[Res]) {
+fn update_reference(place: &mut Value, kind: &str, namespace: &str, targets: &Targets) {
     match place {
         Value::String(name) => {
             if let Some(found) = find(targets, kind, name, namespace) {
@@ -134,8 +145,8 @@ fn update_reference(place: &mut Value, kind: &str, namespace: &str, targets: &[R
 }
 
 /// Finds the object that had this name, preferring one in the same namespace.
-fn find<'a>(targets: &'a [Res], kind: &str, name: &str, namespace: &str) -> Option<&'a Res> {
-    let named = || targets.iter().filter(|t| t.kind() == kind && t.has_name(name));
+fn find<'a>(targets: &Targets<'a>, kind: &str, name: &str, namespace: &str) -> Option<&'a Res> {
+    let named = || targets.get(name).into_iter().flatten().copied().filter(|t| t.kind() == kind);
     let near = named().find(|t| t.has_namespace(namespace) || t.namespace() == namespace);
     near.or_else(|| {
         only(targets, kind, name)
@@ -143,8 +154,8 @@ fn find<'a>(targets: &'a [Res], kind: &str, name: &str, namespace: &str) -> Opti
     })
 }
 
-fn only<'a>(targets: &'a [Res], kind: &str, name: &str) -> Option<&'a Res> {
-    let mut named = targets.iter().filter(|t| t.kind() == kind && t.has_name(name));
+fn only<'a>(targets: &Targets<'a>, kind: &str, name: &str) -> Option<&'a Res> {
+    let mut named = targets.get(name).into_iter().flatten().copied().filter(|t| t.kind() == kind);
     let first = named.next()?;
     named.next().is_none().then_some(first)
 }

@@ -39,6 +39,9 @@ const FATAL_REJECTIONS: [&str; 3] = ["violates PodSecurity", "must specify", "is
 /// The number of failed attempts after which a Job that retries is not expected to become healthy.
 const MAX_FAILED_ATTEMPTS: i64 = 2;
 
+/// The start of the message with which the node reports the exit of a container whose hook has failed.
+const FAILED_HOOK: &str = "PostStartHook failed: ";
+
 const CLOSED_PORT: &str = "does not accept connections on its port";
 pub const PROTOCOL_ADVICE: &str = "set `x-rkube.protocol` to `h2c` for gRPC, or to `https`";
 
@@ -92,16 +95,18 @@ impl Obstacle {
     }
 }
 
-/// The most urgent obstacle among the replicas of a service, or `None` if all of them have reached the goal.
+/// The most urgent obstacle among the replicas of a service, or of one `replica`. `None` if all of them have reached the goal.
 pub fn obstacle(
     snapshot: &Snapshot<'_>,
     project: &str,
     workload: &Workload<&Value>,
     service: &str,
+    replica: Option<u32>,
     goal: Goal,
 ) -> Option<Obstacle> {
     let mut containers = snapshot.containers(workload);
     containers.retain(|container| container.service.name == service);
+    containers.retain(|container| replica.is_none_or(|number| container.number == number));
     // A global service is meant for the nodes that there are.
     containers.retain(|container| !(workload.is_global() && container.is_stranded));
     let first = *containers.first()?;
@@ -152,6 +157,18 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
     if is_known && state != State::Running && exit["reason"] == "StartError" {
         return fatal(format!("failed to start: {}", text(&exit["message"])));
     }
+    let message = text(&exit["message"]);
+    if is_known && state != State::Running && message.starts_with(FAILED_HOOK) {
+        let cause = &message[FAILED_HOOK.len()..];
+        return fatal(format!("was stopped, because its post_start hook failed: {cause}"));
+    }
+    if is_known
+        && container.id().is_none()
+        && let Some(reason) = container.pod.and_then(failed_pre_start)
+    {
+        return fatal(reason);
+    }
+    let is_being_removed = !workload.is_one_off() && container.pod.is_some_and(is_terminating);
     match (goal, state) {
         (_, State::Unknown) => {
             let reason = format!("is on the unreachable node {}", container.node());
@@ -162,6 +179,8 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
         (Goal::Completed, _) if always_restarts(container) => {
             fatal("never completes, because its restart policy always restarts it")
         }
+        // Its successor may have to wait for the whole grace period.
+        (_, State::Running) if is_being_removed => Some(("is being removed".into(), None)),
         (Goal::Created, _) => startup(snapshot, container),
         (_, State::Created) if container.is_idle() => fatal("has stopped"),
         (_, State::Created) => startup(snapshot, container),
@@ -203,7 +222,7 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
             closed_port(snapshot, container, port_timeout)
         }
         (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
-        (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is not healthy"),
+        (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is unhealthy"),
         (_, State::Running) => {
             // The agent reports when a kept container is unhealthy, so only other containers need a timeout.
             let timeout = if condition.is_null() { health_limit } else { None };
@@ -223,10 +242,22 @@ fn closed_port(snapshot: &Snapshot<'_>, container: &Container<'_>, timeout: Dura
 
 fn always_restarts(container: &Container<'_>) -> bool {
     let spec = container.workload.pod_spec();
-    let mut entries = list(&spec["containers"]).iter();
-    let entry = entries.find(|entry| entry["name"] == container.service.container);
-    let container_policy = entry.and_then(|entry| entry.get("restartPolicy"));
-    container_policy.unwrap_or(&spec["restartPolicy"]) == "Always"
+    container.spec().get("restartPolicy").unwrap_or(&spec["restartPolicy"]) == "Always"
+}
+
+/// Names the `pre_start` hook that has failed. Each is an init container `CONTAINER-pre-start-NUMBER`.
+fn failed_pre_start(pod: &Value) -> Option<String> {
+    list(&pod["status"]["initContainerStatuses"]).iter().find_map(|status| {
+        let code = last_exit(status)["exitCode"].as_i64().filter(|code| *code > 0)?;
+        let container = text(&status["name"]);
+        let number = container.rsplit('-').next()?.parse::<u32>().ok();
+        let hook = number.map(|number| format!("in pre_start[{}], ", number.saturating_sub(1)));
+        let reason = format!(
+            "failed to start: {}its init container {container} exited ({code})",
+            hook.unwrap_or_default()
+        );
+        (status["ready"] != true).then_some(reason)
+    })
 }
 
 /// Why a container has not started.
@@ -253,14 +284,6 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
         });
     }
     let init = list(&pod["status"]["initContainerStatuses"]);
-    for status in init {
-        let code = &last_exit(status)["exitCode"];
-        let has_failed = status["ready"] != true && code.as_i64().is_some_and(|code| code > 0);
-        if has_failed {
-            let hook = text(&status["name"]);
-            return fatal(format!("failed to start: its init container {hook} exited ({code})"));
-        }
-    }
     for waiting in init.iter().chain([container.status()]).map(|status| &status["state"]["waiting"])
     {
         match text(&waiting["reason"]) {

@@ -47,13 +47,16 @@ pub use project::service_names;
 pub use shadow::shadow_global_flags;
 
 use args::{PlanVerb, Verb, VolumeVerb};
-use commands::{config, control, cp, down, exec, images, inspect, logs, ps, releases, run, up};
+use commands::{
+    config, control, cp, down, exec, images, inspect, logs, ps, releases, run, stats, up,
+};
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
 use rkube_cli::simulation::Simulation;
 
 pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
     let flags = &args.project;
+    args.check(ctx)?;
     match &args.verb {
         Verb::Up(args) => up::up(ctx, flags, args).await,
         Verb::Watch(args) => up::watch(ctx, flags, args).await,
@@ -79,12 +82,16 @@ pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
         Verb::Rollback(args) => releases::rollback(ctx, flags, args).await,
         Verb::Cp(args) => cp::cp(ctx, flags, args).await,
         Verb::Top(services) => inspect::top(ctx, flags, &services.names).await,
-        Verb::Stats(args) => inspect::stats(ctx, flags, args).await,
+        Verb::Stats(args) => stats::stats(ctx, flags, args).await,
         Verb::Images(args) => inspect::images(ctx, flags, args).await,
         Verb::Volume(VolumeVerb::Create { name }) => objects::create_volume(ctx, flags, name).await,
         Verb::Version(args) => {
-            let prefix = if args.short { "" } else { "rkubectl compose version v" };
-            ctx.io.line(format!("{prefix}{}", env!("CARGO_PKG_VERSION")));
+            let version = env!("CARGO_PKG_VERSION");
+            ctx.io.line(match args.format.as_str() {
+                _ if args.short => version.into(),
+                "json" => serde_json::json!({"version": format!("v{version}")}).to_string(),
+                _ => format!("rkubectl compose version v{version}"),
+            });
             Ok(())
         }
         Verb::Restart(args) => control::restart(ctx, flags, args).await,

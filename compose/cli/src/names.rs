@@ -23,6 +23,11 @@ pub fn random_id() -> String {
     rkube_api::hex(&Sha256::digest(random_number().to_le_bytes()))
 }
 
+/// The ID of something that a text identifies, in the same form.
+pub fn hashed_id(identity: &str) -> String {
+    rkube_api::hex(&Sha256::digest(identity))
+}
+
 /// A name such as `brave_otter_17`.
 pub fn random_name() -> String {
     let pick = |words: &'static str| {

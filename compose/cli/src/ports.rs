@@ -146,6 +146,36 @@ pub fn check(workloads: &[OwnedWorkload], holders: &Holders) -> Result<()> {
     Error::collect(conflicts.collect())
 }
 
+/// Rejects the ports of the `starting` workloads that another service of the project uses, unless `is_exempt` holds for
+/// its workload. Returns the workloads that have exited, and must [`release`] such a port.
+pub fn check_within_project(
+    snapshot: &Snapshot<'_>,
+    project: &str,
+    starting: &[OwnedWorkload],
+    is_exempt: impl Fn(&str) -> bool,
+) -> Result<BTreeSet<String>> {
+    let mut exited = BTreeSet::new();
+    for (service, port) in published(starting) {
+        for other in &snapshot.workloads {
+            let owner = other.owner();
+            let has_port = owner.ports.iter().any(|held| held.overlaps(port));
+            if !has_port || owner.name == service || is_exempt(other.name()) {
+                continue;
+            }
+            if !snapshot.has_exited(other) || other.is_among(starting) {
+                return Err(Error::msg(printable(&format!(
+                    "failed to publish port {}/{} of {service}: port is already allocated by the container {}",
+                    port.published,
+                    port.protocol,
+                    other.container_name(project, owner, *other.numbers().start())
+                ))));
+            }
+            exited.insert(other.name().to_owned());
+        }
+    }
+    Ok(exited)
+}
+
 /// The published ports of workloads, each with the name of its service.
 pub fn published(workloads: &[OwnedWorkload]) -> impl Iterator<Item = (&str, &PublishedPort)> {
     let owners = workloads
@@ -167,10 +197,11 @@ pub async fn await_balancers(
     for service in applied.iter().filter(|object| is_balancer(object)) {
         let state = |snapshot: &Snapshot<'_>| balancer_state(snapshot, name(service));
         // A conflict may be brief, when two services swap their ports.
-        let accepted = tracker.wait_for(|snapshot| state(snapshot) == BalancerState::Accepted);
+        let view = tracker.around(service);
+        let accepted = view.wait_for(|snapshot| state(snapshot) == BalancerState::Accepted);
         drop(tokio::time::timeout(PUBLISH_TIMEOUT, accepted).await);
         let shown = format!("service/{} in the namespace {}", name(service), session.namespace);
-        match tracker.read(state)? {
+        match view.read(state)? {
             BalancerState::Accepted => {}
             BalancerState::Rejected(cause) => {
                 return Err(Error::msg(format!("failed to publish the ports of {shown}: {cause}")));
@@ -214,7 +245,9 @@ fn find_balancer<'a>(snapshot: &Snapshot<'a>, service_name: &str) -> Option<&'a 
 
 fn services_of(tracker: &Tracker, workload: &str) -> Result<Vec<Value>> {
     let is_of_workload = |service: &&Value| label(service, labels::SERVICE) == Some(workload);
-    tracker.read(|snapshot| snapshot.services().filter(is_of_workload).cloned().collect())
+    tracker
+        .workload(workload)
+        .read(|snapshot| snapshot.services().filter(is_of_workload).cloned().collect())
 }
 
 /// Frees the published ports of a stopped workload for other projects, as Docker does.
@@ -227,7 +260,8 @@ pub async fn release(session: &Session<'_>, tracker: &Tracker, workload: &str) -
         let annotations = json!({RELEASED_SPEC: saved.to_string(), APPLIED_HASH: null});
         let patch = json!({"metadata": {"annotations": annotations}, "spec": spec});
         session.patch(service, patch).await?;
-        tracker.wait_for(|snapshot| find_balancer(snapshot, name(service)).is_none()).await?;
+        let view = tracker.workload(workload);
+        view.wait_for(|snapshot| find_balancer(snapshot, name(service)).is_none()).await?;
     }
     Ok(())
 }
@@ -307,9 +341,11 @@ impl Forwarded {
 
     /// The column PORTS.
     pub fn describe(&self, snapshot: &Snapshot<'_>, container: &Container<'_>) -> String {
-        let ports = self.of_container(snapshot, container).into_iter();
-        Vec::from_iter(ports.map(|(at, port)| format!("{at}->{}/{}", port.target, port.protocol)))
-            .join(", ")
+        let published = self.of_container(snapshot, container);
+        let mut exposed = if container.is_idle() { Vec::new() } else { container.exposed_ports() };
+        exposed.retain(|key| published.iter().all(|(_, port)| target_of(port) != *key));
+        let published = published.iter().map(|(at, port)| format!("{at}->{}", target_of(port)));
+        Vec::from_iter(exposed.into_iter().chain(published)).join(", ")
     }
 
     /// The addresses at which a published port answers.
@@ -324,6 +360,11 @@ impl Forwarded {
         let addresses = entries.filter_map(|entry| text(&entry["ip"]).parse::<IpAddr>().ok());
         port.host_ip.into_iter().chain(addresses).map(|ip| (ip, port.published).into()).collect()
     }
+}
+
+/// The container's side of a port, such as `80/tcp`.
+pub fn target_of(port: &PublishedPort) -> String {
+    format!("{}/{}", port.target, port.protocol)
 }
 
 /// Prints where the ports of workloads are reachable.
@@ -347,8 +388,10 @@ pub async fn report(
     });
     drop(tokio::time::timeout(PUBLISH_TIMEOUT, has_addresses).await);
     let forwarded = Forwarded::read_with(session, &ports).await?;
-    for (service, port) in published(workloads) {
-        let addresses = tracker.read(|snapshot| forwarded.addresses(snapshot, port))?;
+    let places = tracker.read(|snapshot| {
+        Vec::from_iter(ports.iter().map(|port| forwarded.addresses(snapshot, port)))
+    })?;
+    for ((service, port), addresses) in published(workloads).zip(places) {
         let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ");
         let place = match forwarded.port(port) {
             Some(number) if number == port.published => format!("localhost:{number}"),

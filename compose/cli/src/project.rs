@@ -3,7 +3,7 @@
 use super::args::ProjectFlags;
 use super::lock::{self, Hold};
 use super::session::Session;
-use super::state::{OwnedWorkload, State};
+use super::state::{Container, OwnedWorkload, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::docker::FileOwner;
 use rkube_cli::context::Context;
@@ -14,7 +14,7 @@ use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
 use rkube_compose_planner::{
-    Diagnostic, FileAccess, Inputs, Model, PROXY_LABELS, Rejections, check,
+    Diagnostic, FileAccess, Inputs, Model, PROXY_LABELS, Rejections, check_services,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +42,7 @@ pub fn options(flags: &ProjectFlags, services: &[String]) -> Result<Options> {
         env_files: flags.env_file.clone(),
         profiles: flags.profile.clone(),
         services: services.to_vec(),
+        defers_env_files: true,
         environment: variables
             .chain(flags.proxy_labels.then(|| (PROXY_LABELS.into(), "true".into())))
             .collect(),
@@ -81,6 +82,7 @@ impl Files for Document {
 /// inner error is for the caller to attribute to a flag.
 pub fn load_document(document: &Value, directory: &Path) -> Result<Result<Project, loader::Error>> {
     let mut options = options(&ProjectFlags::default(), &[])?;
+    options.defers_env_files = false;
     options.environment.retain(|name, _| !name.starts_with("COMPOSE_"));
     let text = yaml::to_string(document).replace('$', "$$");
     let document = Document { path: directory.join(COMMAND_LINE), text };
@@ -121,13 +123,14 @@ pub struct Checked {
 }
 
 impl Checked {
-    pub fn new(mut project: Project) -> Result<Self, Rejections> {
-        let checked = check(&mut project, &Disk)?;
+    /// If there are `services`, only those and their dependencies are checked.
+    pub fn new(mut project: Project, services: &[String]) -> Result<Self, Rejections> {
+        let checked = check_services(&mut project, &Disk, services)?;
         Ok(Checked { project, model: checked.model, warnings: checked.warnings })
     }
 
     pub fn load(ctx: &Context, flags: &ProjectFlags, services: &[String]) -> Result<Self> {
-        let checked = Checked::new(load(ctx, flags, services)?).map_err(invalid)?;
+        let checked = Checked::new(load(ctx, flags, services)?, services).map_err(invalid)?;
         checked.warnings.iter().for_each(|warning| ctx.io.warn(&warning.to_string()));
         if let Some(name) = services.iter().find(|name| !checked.model.services.contains_key(*name))
         {
@@ -151,6 +154,10 @@ impl Checked {
     /// The planner's inputs with the contents of the secrets and configs that `services` mount.
     pub fn inputs(&self, services: &BTreeSet<String>) -> Result<Inputs> {
         let mut inputs = Inputs { services: Some(services.clone()), ..Inputs::default() };
+        services
+            .iter()
+            .try_for_each(|name| self.project.require_environment(name))
+            .map_err(invalid)?;
         for service in services.iter().filter_map(|name| self.model.services.get(name)) {
             for (section, sources, references, contents) in [
                 ("secrets", &self.model.secrets, &service.secrets, &mut inputs.secrets),
@@ -236,11 +243,22 @@ pub fn identify(flags: &ProjectFlags) -> Result<(String, Option<Project>)> {
 }
 
 /// A running container.
+#[derive(Clone)]
 pub struct Running {
     /// Docker's name for it.
     pub name: String,
     pub service: ServiceRecord,
     pub pod: Value,
+}
+
+impl Running {
+    pub fn new(container: &Container<'_>) -> Self {
+        Running {
+            name: container.name(container.workload.project()),
+            service: container.service.clone(),
+            pod: container.pod.cloned().unwrap_or_default(),
+        }
+    }
 }
 
 /// A project in the cluster, for the commands that need no Compose file.
@@ -290,15 +308,23 @@ impl<'a> Deployed<'a> {
         services: &[String],
     ) -> Result<Self> {
         let tracker = Tracker::start(&session).await?;
-        let workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
+        let deployed = Deployed { project, ..Deployed::new(session, tracker)? };
         for name in services {
-            let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
-            let is_in_file = project.as_ref().is_some_and(|project| is_defined(project, name));
+            let is_deployed =
+                deployed.workloads.iter().any(|workload| workload.service(name).is_some());
+            let is_in_file =
+                deployed.project.as_ref().is_some_and(|project| is_defined(project, name));
             if !is_deployed && !is_in_file {
                 return Err(no_such_service(name));
             }
         }
-        Ok(Deployed { session, tracker, workloads, project })
+        Ok(deployed)
+    }
+
+    /// The project that a tracker has, without its files.
+    pub fn new(session: Session<'a>, tracker: Tracker) -> Result<Self> {
+        let workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
+        Ok(Deployed { session, tracker, workloads, project: None })
     }
 
     /// The workloads of the named services. Without names, those that the Compose file enables, or all if there is no
@@ -324,11 +350,10 @@ impl<'a> Deployed<'a> {
                 let has_index = index.is_none_or(|index| index == container.number);
                 is_named && has_index && container.state() == State::Running
             });
-            Vec::from_iter(containers.iter().map(|container| Running {
-                name: container.name(&self.session.project),
-                service: container.service.clone(),
-                pod: container.pod.cloned().unwrap_or_default(),
-            }))
+            let project = &self.session.project;
+            Vec::from_iter(
+                containers.iter().map(|c| Running { name: c.name(project), ..Running::new(c) }),
+            )
         })?;
         for name in names {
             if !running.iter().any(|container| container.service.name == *name) {

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 /// A request for the objects of one kind.
 pub struct Search {
-    kind: Kind,
+    pub kind: Kind,
     query: String,
     accept: &'static str,
 }

@@ -65,7 +65,7 @@ fn plan(
     if !has_uploads && !services.iter().any(has_files) {
         return Ok(None);
     }
-    let checked = Checked::new(project).map_err(invalid)?;
+    let checked = Checked::new(project, &services).map_err(invalid)?;
     let mut inputs = checked.inputs(&checked.select(&services, false))?;
     if has_uploads {
         inputs.binds = Binds::Upload { content_hashes: Default::default() };

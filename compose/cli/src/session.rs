@@ -189,14 +189,14 @@ impl<'a> Session<'a> {
         futures::future::try_join_all(deletions).await.map(drop)
     }
 
-    /// Prints a line of progress on stderr, such as ` Container shop-web-1  Started`.
+    /// Prints a line of progress on stderr, such as ` Container shop-web-1 Started`.
     pub fn report(&self, kind: &str, name: &str, event: &str) {
         let is_routine =
             matches!(kind, "Container" | "Volume" | "Namespace") && !event.starts_with("Waiting");
         let is_hidden =
             self.flags.progress == Progress::Quiet || (self.flags.is_docker && is_routine);
         if !is_hidden && self.simulation.is_none() {
-            self.ctx.io.note(printable(&format!(" {kind} {name}  {event}")));
+            self.ctx.io.note(printable(&format!(" {kind} {name} {event}")));
         }
     }
 

@@ -4,11 +4,17 @@ use clap::{Arg, Command};
 
 /// Lets the subcommands of `compose` and `docker` use spellings of global flags as Docker does, as in `down -v`, `logs -n`
 /// and `exec --user`. There, the global flag keeps its other spelling, and it still works before the subcommand.
+/// Below `docker`, `-n` is the only short flag that can be a global one.
 pub fn shadow_global_flags(root: Command) -> Command {
     let globals: Vec<Arg> =
         root.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
     root.mut_subcommands(|command| match command.get_name() {
-        "compose" | "docker" => shadow_below(command, &globals),
+        "compose" => shadow_below(command, &globals),
+        "docker" => {
+            let is_kept = |global: &Arg| global.get_short().is_none_or(|short| short == 'n');
+            let (kept, renamed): (Vec<Arg>, Vec<Arg>) = globals.iter().cloned().partition(is_kept);
+            shadow_below(command.args(renamed.into_iter().map(|global| global.short(None))), &kept)
+        }
         _ => command,
     })
 }

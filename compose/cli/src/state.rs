@@ -15,13 +15,13 @@ use rkube_compose_planner::labels::{self, ServiceRecord, WorkloadRecord};
 use rkube_compose_planner::model::Condition;
 use rkube_compose_planner::names;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The label with the index of a Job's pod, from 0.
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 /// The labels that the API server adds to a Job and its template, and that a copy of the Job must not have.
-const GENERATED_LABELS: [&str; 4] = [
+pub const GENERATED_LABELS: [&str; 4] = [
     "controller-uid",
     "job-name",
     "batch.kubernetes.io/controller-uid",
@@ -61,6 +61,13 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     pub fn name(&self) -> &str {
         name(self.value())
+    }
+
+    /// The name of its project. The label is only a hash of a name that is no DNS label.
+    pub fn project(&self) -> &str {
+        let of_label = label(self.value(), labels::PROJECT).unwrap_or_default();
+        let recorded = self.record.project.as_deref();
+        recorded.filter(|name| names::label_value(name) == of_label).unwrap_or(of_label)
     }
 
     /// Whether one of `workloads` has this workload's name.
@@ -229,11 +236,9 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// Docker's name of one of the workload's containers.
     pub fn container_name(&self, project: &str, service: &ServiceRecord, number: u32) -> String {
-        if self.is_one_off() {
-            return self.name().to_owned();
-        }
         match &service.container_name {
             Some(name) => name.clone(),
+            None if self.is_one_off() => format!("{project}-{}", self.name()),
             None => names::container(project, &service.name, number),
         }
     }
@@ -242,10 +247,12 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 /// A project's objects at one time.
 #[derive(Default)]
 pub struct Snapshot<'a> {
+    /// Sorted by name.
     pub workloads: Vec<Workload<&'a Value>>,
     pub one_offs: Vec<Workload<&'a Value>>,
     /// All pods, including one-off pods.
     pub pods: Vec<&'a Value>,
+    pods_by_workload: BTreeMap<&'a str, Vec<&'a Value>>,
     /// Empty if the user may not read them.
     pub nodes: Vec<&'a Value>,
     /// Objects of other kinds.
@@ -267,6 +274,9 @@ impl<'a> Snapshot<'a> {
                         snapshot.one_offs.push(Workload::new(object)?);
                     }
                     snapshot.pods.push(object);
+                    if let Some(workload) = workload_of(object) {
+                        snapshot.pods_by_workload.entry(workload).or_default().push(object);
+                    }
                 }
                 "Node" => snapshot.nodes.push(object),
                 _ => snapshot.others.push(object),
@@ -277,7 +287,8 @@ impl<'a> Snapshot<'a> {
     }
 
     pub fn workload(&self, name: &str) -> Option<&Workload<&'a Value>> {
-        self.workloads.iter().find(|workload| workload.name() == name)
+        let index = self.workloads.binary_search_by_key(&name, Workload::name).ok()?;
+        Some(&self.workloads[index])
     }
 
     /// The workload or one-off pod with a UID.
@@ -304,7 +315,7 @@ impl<'a> Snapshot<'a> {
 
     /// The pods of a workload, and those that an earlier workload of its name has left.
     pub fn pods_of(&self, workload: &str) -> Vec<&'a Value> {
-        self.pods.iter().copied().filter(|pod| workload_of(pod) == Some(workload)).collect()
+        self.pods_by_workload.get(workload).cloned().unwrap_or_default()
     }
 
     /// The pods that the removal of a workload or of a one-off pod deletes.
@@ -425,6 +436,12 @@ impl<'a> Snapshot<'a> {
         self.workloads.iter().flat_map(|workload| self.containers(workload)).collect()
     }
 
+    /// The containers of all services, and then the one-off containers.
+    pub fn containers_and_one_offs(&self) -> Vec<Container<'_>> {
+        let workloads = self.workloads.iter().chain(&self.one_offs);
+        workloads.flat_map(|workload| self.containers(workload)).collect()
+    }
+
     /// The latest warning event about an object.
     pub fn warning(&self, object: &Value) -> Option<&'a Value> {
         let events = self.others.iter().copied();
@@ -527,6 +544,20 @@ impl State {
 impl<'a> Container<'a> {
     pub fn name(&self, project: &str) -> String {
         self.workload.container_name(project, self.service, self.number)
+    }
+
+    /// The container's entry in its workload's pod.
+    pub fn spec(&self) -> &'a Value {
+        let mut specs = list(&pod_of(self.workload.object)["spec"]["containers"]).iter();
+        specs.find(|spec| spec["name"] == self.service.container).unwrap_or(&Value::Null)
+    }
+
+    /// The ports of `expose` and `ports`, such as `80/tcp`.
+    pub fn exposed_ports(&self) -> Vec<String> {
+        let shown = |port: &Value| {
+            format!("{}/{}", port["containerPort"], text(&port["protocol"]).to_lowercase())
+        };
+        list(&self.spec()["ports"]).iter().map(shown).collect()
     }
 
     /// The container's status in its pod; null if it has none.
@@ -642,9 +673,7 @@ impl<'a> Container<'a> {
 
     /// Whether the container runs, but has not passed the probe of its port. One with a health check has no such probe.
     pub fn awaits_port(&self) -> bool {
-        let mut specs = list(&self.workload.pod_spec()["containers"]).iter();
-        let spec = specs.find(|spec| spec["name"] == self.service.container);
-        let has_probe = spec.is_some_and(|spec| spec["startupProbe"]["tcpSocket"].is_object());
+        let has_probe = self.spec()["startupProbe"]["tcpSocket"].is_object();
         has_probe && self.state() == State::Running && self.status()["ready"] != true
     }
 

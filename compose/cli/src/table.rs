@@ -5,9 +5,13 @@ use rkube_cli::printers::gotemplate::GoTemplate;
 use rkube_cli::printers::tabwriter::{Layout, align};
 use serde::Serialize;
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// The layout of the Docker client's tables.
 pub const DOCKER_LAYOUT: Layout = Layout { min_width: 10, padding: 3 };
+
+/// The field of a row that a template calls with a name, as in `{{.Label "team"}}`. No other format shows it.
+const LABEL: &str = "Label";
 
 /// The table of one command.
 pub struct Columns {
@@ -20,7 +24,14 @@ pub struct Columns {
 
 impl Columns {
     pub fn render<Row: Default + Serialize>(&self, rows: &[Row], format: &str) -> Result<String> {
-        let rows = rows.iter().map(|row| json!(row));
+        let calls_label = format.contains(&format!(".{LABEL} "));
+        let rows = rows.iter().map(|row| {
+            let mut row = json!(row);
+            if !calls_label && let Some(fields) = row.as_object_mut() {
+                fields.remove(LABEL);
+            }
+            row
+        });
         let format = match format {
             "json" => return Ok(rows.map(|row| format!("{row}\n")).collect()),
             "table" => self.default_format,
@@ -37,6 +48,7 @@ impl Columns {
             let special = self.titles.iter().find(|(name, _)| name == field);
             *title = special.map_or_else(|| field.to_uppercase().into(), |(_, title)| json!(title));
         }
+        header[LABEL] = json!({});
         let mut text = String::new();
         for row in columns.is_some().then_some(header).into_iter().chain(rows) {
             text += &template.render_with_integers(&row).map_err(invalid)?;
@@ -50,9 +62,15 @@ impl Columns {
 pub fn template(text: &str) -> Result<GoTemplate> {
     let mut template = GoTemplate::parse(text).map_err(invalid)?;
     template.strict = true;
+    template.calls_maps = true;
     Ok(template)
 }
 
 pub fn invalid(cause: String) -> Error {
     Error::msg(format!("invalid --format: {cause}"))
+}
+
+/// Labels as a table shows them.
+pub fn joined(labels: &BTreeMap<String, String>) -> String {
+    Vec::from_iter(labels.iter().map(|(name, value)| format!("{name}={value}"))).join(",")
 }

@@ -175,7 +175,7 @@ fn definition_of_a_live_job_has_no_generated_fields() {
 /// The reason why `web` has not reached a goal, with `!` if it is fatal.
 fn verdict(cluster: &[Value], goal: Goal) -> String {
     let snapshot = Snapshot::new(cluster).unwrap();
-    match obstacle(&snapshot, "shop", &snapshot.workloads[0], "web", goal) {
+    match obstacle(&snapshot, "shop", &snapshot.workloads[0], "web", None, goal) {
         None => "met".into(),
         Some(obstacle) => {
             format!("{}{}", if obstacle.is_fatal() { "!" } else { "" }, obstacle.reason)

@@ -27,14 +27,26 @@ pub async fn wait(
     service: &str,
     goal: Goal,
 ) -> Result<()> {
+    wait_for_replica(session, tracker, workload, service, None, goal).await
+}
+
+/// Like [`wait`], for only the replica with a number if one is given.
+pub async fn wait_for_replica(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    workload: &OwnedWorkload,
+    service: &str,
+    replica: Option<u32>,
+    goal: Goal,
+) -> Result<()> {
     let mut current: Option<Obstacle> = None;
     loop {
-        let next_change = tracker.until(|snapshot| {
+        let next_change = tracker.workload(workload.name()).until(|snapshot| {
             let live = snapshot.by_uid(uid(workload.value()));
             let Some(live) = live.filter(|live| live.is_current(pod_of(workload.value()))) else {
                 return Some(Err(replaced(service)));
             };
-            let next = obstacle(snapshot, &session.project, live, service, goal);
+            let next = obstacle(snapshot, &session.project, live, service, replica, goal);
             (next.is_none() || next != current).then_some(Ok(next))
         });
         let expiry = async {
@@ -91,7 +103,14 @@ pub async fn explain(
     goal: Goal,
 ) -> Result<Option<Error>> {
     let obstacle = tracker.read(|snapshot| {
-        obstacle(snapshot, &session.project, snapshot.workload(workload.name())?, service, goal)
+        obstacle(
+            snapshot,
+            &session.project,
+            snapshot.workload(workload.name())?,
+            service,
+            None,
+            goal,
+        )
     })?;
     let Some(obstacle) = obstacle else { return Ok(None) };
     Ok(Some(failure(session, workload, service, &obstacle).await))

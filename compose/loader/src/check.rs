@@ -16,7 +16,6 @@ const EQUIVALENT_KEYS: [(&str, &[&str]); 5] = [
 
 /// Checks a project from which the `disabled` services have been removed.
 pub fn check(project: &Node, disabled: &Map) -> Result<(), Error> {
-    let mut container_names = HashMap::new();
     for (name, service) in project.entries("services") {
         let checks = || {
             check_references(project, service)?;
@@ -27,15 +26,6 @@ pub fn check(project: &Node, disabled: &Map) -> Result<(), Error> {
         };
         let path = format!("services.{name}");
         checks().map_err(|error| error.within(&path))?;
-        if let Some(key) = service.get("container_name")
-            && let Some(other) = container_names.insert(key.string()?, name)
-        {
-            let message = format!(
-                "container name {:?} is already in use by service {other:?}",
-                key.string()?
-            );
-            return Err(key.error(message).within(&path));
-        }
     }
     check_resources(project)?;
     check_cycles(project)

@@ -40,8 +40,8 @@ pub fn inherit(
     Ok(())
 }
 
-/// Adds the contents of `env_file` and `label_file` to a service. Its own entries win, and then later files.
-pub fn read_files(
+/// Adds the contents of `env_file` to a service. Its own entries win, and then later files.
+pub fn read_env_files(
     context: &mut Context,
     service: &mut Node,
     environment: &Environment,
@@ -59,15 +59,22 @@ pub fn read_files(
         let read = if file.text("format") == "raw" { dotenv::read_raw } else { dotenv::read };
         read(context, path, &lookup, &mut variables).map_err(|error| error.or_at(&file.at))?;
     }
+    add_defaults(service.section("environment"), variables);
+    Ok(())
+}
+
+/// Like [`read_env_files`], for `label_file`.
+pub fn read_label_files(context: &mut Context, service: &mut Node) -> Result<(), Error> {
     let mut labels = Map::new();
     for file in service.items("label_file") {
         let path = Path::new(file.string()?);
         dotenv::read(context, path, &|_| None, &mut labels).map_err(|e| e.or_at(&file.at))?;
     }
-    for (key, mut entries) in [("environment", variables), ("labels", labels)] {
-        let section = service.section(key);
-        entries.append(section);
-        *section = entries;
-    }
+    add_defaults(service.section("labels"), labels);
     Ok(())
+}
+
+fn add_defaults(section: &mut Map, mut defaults: Map) {
+    defaults.append(section);
+    *section = defaults;
 }

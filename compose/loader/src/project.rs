@@ -28,6 +28,8 @@ pub struct Options {
     /// The services named on the command line. They must exist, and their profiles are activated. Other services stay
     /// in the project.
     pub services: Vec<String>,
+    /// Whether an `env_file` that cannot be read fails only [`Project::require_environment`].
+    pub defers_env_files: bool,
     /// The variables of the process.
     pub environment: BTreeMap<String, String>,
     /// The absolute path of the working directory.
@@ -53,6 +55,8 @@ pub struct Project {
     pub disabled_services: BTreeMap<String, Value>,
     /// The contents of some paths that services mount. It is empty after loading; the planner adds those that it needs.
     pub mounted: BTreeMap<PathBuf, Entry>,
+    /// By service: why its `env_file` is missing from `model`.
+    unread_env_files: BTreeMap<String, Error>,
     tree: Node,
 }
 
@@ -83,8 +87,15 @@ fn load_in(context: &mut Context, options: &Options) -> Result<Project, Error> {
     defaults::apply(context, &mut tree, &name)?;
     let disabled = remove_disabled(&mut tree, options, &environment)?;
     check::check(&tree, &disabled)?;
-    for (_, service) in tree.entries_mut("services") {
-        environment::read_files(context, service, &environment)?;
+    let mut unread_env_files = BTreeMap::new();
+    for (name, service) in tree.entries_mut("services") {
+        match environment::read_env_files(context, service, &environment) {
+            Err(error) if options.defers_env_files => {
+                unread_env_files.insert(name.to_owned(), context.explain(error));
+            }
+            read => read?,
+        }
+        environment::read_label_files(context, service)?;
     }
     remove_unused_resources(&mut tree);
 
@@ -106,6 +117,7 @@ fn load_in(context: &mut Context, options: &Options) -> Result<Project, Error> {
         environment,
         disabled_services,
         mounted,
+        unread_env_files,
         tree,
     })
 }
@@ -150,6 +162,14 @@ impl Project {
             node = child;
         }
         Some(node.at.clone())
+    }
+
+    /// Makes sure that `model` has all variables of a service.
+    ///
+    /// # Errors
+    /// One of its `env_file` could not be read. See [`Options::defers_env_files`].
+    pub fn require_environment(&self, service: &str) -> Result<(), Error> {
+        self.unread_env_files.get(service).cloned().map_or(Ok(()), Err)
     }
 
     /// Whether a variable of the environment or of `.env` is true.

@@ -24,6 +24,18 @@ pub struct Checked {
 /// # Errors
 /// All keys and values that are rejected.
 pub fn check(project: &mut Project, files: &dyn Files) -> Result<Checked, Rejections> {
+    check_services(project, files, &[])
+}
+
+/// Like [`check`]. If there are `names`, it accepts problems of other services than those and their dependencies.
+///
+/// # Errors
+/// All keys and values that are rejected.
+pub fn check_services(
+    project: &mut Project,
+    files: &dyn Files,
+    names: &[String],
+) -> Result<Checked, Rejections> {
     loop {
         let report = Report::new(project);
         let model = model(project, &Inputs::default(), &report);
@@ -31,11 +43,27 @@ pub fn check(project: &mut Project, files: &dyn Files) -> Result<Checked, Reject
         if unread.is_empty() {
             if let Some(model) = &model {
                 Planner::new(project, model, &placeholders(model), &report).project();
+                let selected = model.select(names.iter().map(String::as_str), true);
+                let is_selected = |service: &str| names.is_empty() || selected.contains(service);
+                spare_unselected(model, is_selected, &report);
             }
             return report.finish(model).map(|(model, warnings)| Checked { model, warnings });
         }
         project.mounted.extend(unread.iter().map(|path| (path.clone(), Entry::read(files, path))));
     }
+}
+
+/// Withdraws the problems of the services that are not selected. Those of their routes remain, because a route may guard
+/// a path of another service.
+pub(crate) fn spare_unselected(model: &Model, is_selected: impl Fn(&str) -> bool, report: &Report) {
+    report.withdraw_where(|path| match path {
+        [section, service, keys @ ..] if section == "services" => {
+            let is_of_route =
+                keys.iter().take(2).any(|key| matches!(key.as_str(), "labels" | "x-rkube"));
+            model.services.contains_key(service) && !is_selected(service) && !is_of_route
+        }
+        _ => false,
+    });
 }
 
 fn placeholders(model: &Model) -> Inputs {
@@ -53,6 +81,7 @@ fn placeholders(model: &Model) -> Inputs {
         images: model.services.keys().map(image).collect(),
         secrets: empty(&model.secrets),
         configs: empty(&model.configs),
+        allows_alternatives: true,
         ..Inputs::default()
     }
 }

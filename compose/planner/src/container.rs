@@ -31,7 +31,6 @@ impl Planner<'_> {
         container["readinessProbe"] = json!(health.as_ref().map(Health::readiness_probe));
         container["startupProbe"] = json!(health.as_ref().and_then(Health::startup_probe));
         container["stdin"] = json!(flag(service.stdin_open));
-        container["stdinOnce"] = json!(flag(service.stdin_open && member.is_one_off));
         container["tty"] = json!(flag(service.tty));
         container["lifecycle"] = compact(json!({
             "postStart": post_start,

@@ -43,6 +43,10 @@ pub struct Inputs {
     pub taken_ports: BTreeSet<(u16, Protocol)>,
     /// Whether workloads get the annotations of [kept containers](rkube_api::extensions::kept). They are not part of the hash.
     pub keeps_containers: bool,
+    /// Whether the services may be alternatives, of which only one runs. Their names and ports may then be equal.
+    pub allows_alternatives: bool,
+    /// By the source of a mount with `type: image`: the reference with the image's digest.
+    pub volume_images: BTreeMap<String, String>,
     /// The project's claims by name. That of an anonymous volume which is not dangling has its
     /// [`NAME`](crate::labels::NAME), and that of a bind mount on the client's node its
     /// [`bind_origin`](crate::names::bind_origin).
@@ -106,6 +110,17 @@ pub(crate) struct ImageConfig {
     pub volumes: Option<BTreeMap<String, Value>>,
     pub exposed_ports: Option<BTreeMap<String, Value>>,
     pub healthcheck: Option<ImageHealthCheck>,
+}
+
+impl Inputs {
+    pub(crate) fn selects(&self, service: &str) -> bool {
+        self.services.as_ref().is_none_or(|services| services.contains(service))
+    }
+
+    /// Whether both services start together.
+    pub(crate) fn starts_both(&self, first: &str, second: &str) -> bool {
+        !self.allows_alternatives && self.selects(first) && self.selects(second)
+    }
 }
 
 /// An image's `HEALTHCHECK`. Times are in nanoseconds, and zero selects the default.

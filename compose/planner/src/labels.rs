@@ -21,6 +21,11 @@ pub const RUN: &str = "compose.rkube.dev/run";
 /// On a pod: the prefix of a label for each of its networks that only its project can join.
 pub const NETWORK: &str = "network.compose.rkube.dev/";
 
+/// The label with which Docker Compose names the project of a container, a volume or a network.
+pub const DOCKER_PROJECT: &str = "com.docker.compose.project";
+/// The label with which Docker Compose names the key of a network.
+pub const DOCKER_NETWORK: &str = "com.docker.compose.network";
+
 /// On a pod that the paths of its node do not tie to that node, because of `x-rkube.any_node`.
 pub const ANY_NODE: &str = "compose.rkube.dev/any-node";
 
@@ -43,6 +48,16 @@ pub fn project_selector(project: &str) -> String {
     format!("{PROJECT}={}", names::label_value(project))
 }
 
+/// The label of the pods on the network that has this key in their project.
+pub fn private_network(key: &str) -> String {
+    [NETWORK, &names::label_value(key)].concat()
+}
+
+/// The label of the pods on a network that other projects can join.
+pub fn shared_network(name: &str) -> String {
+    [SHARED_NETWORK, &names::label_value(name)].concat()
+}
+
 /// The label selector of a workload's pods.
 pub fn pod_selector(workload: &str) -> String {
     format!("{SERVICE}={workload}")
@@ -53,6 +68,9 @@ pub fn pod_selector(workload: &str) -> String {
 #[serde(rename_all = "camelCase")]
 pub struct WorkloadRecord {
     version: u32,
+    /// The project's name, if its label has another value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// The number of pods while the workload is not stopped.
     pub replicas: u32,
     /// The number of the service's replicas in other workloads that come before these.
@@ -131,8 +149,16 @@ impl ServiceRecord {
 }
 
 impl WorkloadRecord {
-    pub(crate) fn new(replicas: u32, services: Vec<ServiceRecord>) -> Self {
-        WorkloadRecord { version: RECORD_VERSION, replicas, offset: 0, services, on_failure: None }
+    pub(crate) fn new(project: &str, replicas: u32, services: Vec<ServiceRecord>) -> Self {
+        let project = (names::label_value(project) != project).then(|| project.to_owned());
+        WorkloadRecord {
+            version: RECORD_VERSION,
+            project,
+            replicas,
+            offset: 0,
+            services,
+            on_failure: None,
+        }
     }
 
     /// Parses the value of the annotation [`RECORD`].

@@ -43,7 +43,7 @@ mod workload;
 #[cfg(test)]
 mod tests;
 
-pub use check::{Checked, check};
+pub use check::{Checked, check, check_services};
 pub use container::signal_number;
 pub use inputs::{Binds, FileAccess, Image, Inputs};
 pub use labels::PublishedPort;

@@ -116,7 +116,8 @@ impl Planner<'_> {
             (MountKind::Volume, Some(name)) => self.named(member, mount, name, key),
             (MountKind::Volume, None) => self.anonymous(member, &clean(&mount.target)).into(),
             (MountKind::Image, Some(image)) => {
-                Source::Other(json!({"image": {"reference": image}})).into()
+                let reference = self.inputs.volume_images.get(image).map_or(image, String::as_str);
+                Source::Other(json!({"image": {"reference": reference}})).into()
             }
             (MountKind::Tmpfs, _) => tmpfs::of_mount(&mount.tmpfs, key),
             _ => {
@@ -138,8 +139,7 @@ impl Planner<'_> {
 
     /// Replicas and one-off pods must not share an anonymous volume, unless `volumes_from` needs a name for it.
     fn anonymous(&self, member: &Member, target: &str) -> Source {
-        let mut entries = self.model.all_services().flat_map(|(_, service)| &service.volumes_from);
-        let is_lent = entries.any(|entry| entry.split(':').next() == Some(member.name));
+        let is_lent = self.lenders.contains(member.name);
         let origin = match member.replica {
             _ if member.is_one_off => return Source::Ephemeral,
             None if !is_lent => return Source::Ephemeral,

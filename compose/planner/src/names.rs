@@ -43,6 +43,12 @@ pub(crate) fn published(workload: &str) -> String {
     format!("{workload}-published")
 }
 
+/// Whether the objects of two services would have the same name, so that both need a suffix.
+pub fn may_collide(first: &str, second: &str) -> bool {
+    let [first, second] = [first, second].map(|name| shortened(name, MAX_NAME_LEN));
+    first == second || published(&first) == second || first == published(&second)
+}
+
 /// Distinct object names. If several names would get the same one, each gets a suffix, so that none takes over the
 /// object of another.
 pub(crate) fn distinct<'a>(names: impl IntoIterator<Item = &'a str>) -> BTreeMap<&'a str, String> {

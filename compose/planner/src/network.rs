@@ -5,6 +5,7 @@ use crate::object::{Metadata, compact, flag};
 use crate::planner::{Member, Planner};
 use crate::routes::service_ports;
 use crate::{labels, names, network_options};
+use rkube_api::extensions::compose::DOCKER_PROJECT;
 use rkube_api::extensions::docker::{
     self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames,
 };
@@ -61,7 +62,19 @@ impl Model {
     }
 
     fn is_shared(&self, key: &str, network: &Network) -> bool {
-        network.external || network.name != format!("{}_{key}", self.name)
+        self.private_key(key, network).is_none()
+    }
+
+    /// The key of a network that only one project has, in that project. A container of `docker run` joins such a network
+    /// by declaring it with the name and the labels that Docker Compose gives it.
+    fn private_key<'a>(&self, key: &'a str, network: &'a Network) -> Option<&'a str> {
+        let label = |name: &str| network.labels.get(name).map(String::as_str);
+        let of_labels = label(labels::DOCKER_PROJECT).zip(label(labels::DOCKER_NETWORK));
+        let (project, key) = match of_labels {
+            Some(origin) if self.name == DOCKER_PROJECT => origin,
+            _ => (self.name.as_str(), key),
+        };
+        (!network.external && network.name == format!("{project}_{key}")).then_some(key)
     }
 
     /// Whether a service's pod has no route to anything but its networks.
@@ -75,13 +88,9 @@ impl Planner<'_> {
     fn segment(&self, key: &str) -> Segment {
         let default = Network { name: format!("{}_{key}", self.model.name), ..Network::default() };
         let network = self.model.networks.get(key).unwrap_or(&default);
-        let (scope, label) = if self.model.is_shared(key, network) {
-            (
-                NetworkScope::Cluster,
-                [labels::SHARED_NETWORK, &names::label_value(&network.name)].concat(),
-            )
-        } else {
-            (NetworkScope::Namespace, [labels::NETWORK, &names::label_value(key)].concat())
+        let (scope, label) = match self.model.private_key(key, network) {
+            Some(key) => (NetworkScope::Namespace, labels::private_network(key)),
+            None => (NetworkScope::Cluster, labels::shared_network(&network.name)),
         };
         let is_valid = docker::is_host_name(&network.name);
         let name = if is_valid { network.name.clone() } else { names::hashed(&network.name) };
@@ -240,7 +249,7 @@ impl Planner<'_> {
                     .map(|alias| (key.clone(), alias.clone())),
             );
             for (name, other) in
-                self.model.services.iter().filter(|(_, s)| s.networks.contains_key(network))
+                self.linking.iter().filter(|(_, s)| s.networks.contains_key(network))
             {
                 let links = other.links.iter().filter_map(|link| link.split_once(':'));
                 let key = self.root.at("services").at(name).at("links");

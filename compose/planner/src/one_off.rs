@@ -32,8 +32,9 @@ pub struct OneOff {
     /// `--volume`. Each replaces the service's mount with the same target.
     pub volumes: Vec<Mount>,
     pub tty: bool,
-    /// Whether the container has a standard input, which is closed when the first client detaches.
+    /// Whether the container has a standard input. Unless `is_detached`, that is closed when the first client detaches.
     pub stdin: bool,
+    pub is_detached: bool,
     /// `--service-ports`.
     pub service_ports: bool,
     /// `--publish`.
@@ -68,7 +69,11 @@ pub fn plan_one_off(
 ) -> Result<OneOffPlan, Rejections> {
     let report = Report::new(project);
     let model = check::model(project, inputs, &report);
-    let plan = model.and_then(|model| Planner::new(project, &model, inputs, &report).one_off(run));
+    let plan = model.and_then(|model| {
+        let plan = Planner::new(project, &model, inputs, &report).one_off(run);
+        check::spare_unselected(&model, |service| service == run.service, &report);
+        plan
+    });
     report.finish(plan).map(|(plan, _)| plan)
 }
 
@@ -148,9 +153,14 @@ impl Planner<'_> {
         let mut needs = Needs::default();
         let mut spec = self.pod_spec(&members, &bindings, &self.sharing(), &mut pod, &mut needs);
         spec["restartPolicy"] = json!("Never");
+        if run.stdin && !run.is_detached {
+            spec["containers"][0]["stdinOnce"] = json!(true);
+        }
         tolerate_full_disk(&mut spec);
-        pod.metadata
-            .set_json(labels::RECORD, &WorkloadRecord::new(1, self.records(&members, &bindings)));
+        let mut record =
+            WorkloadRecord::new(&self.model.name, 1, self.records(&members, &bindings));
+        record.services[0].container_name = run.is_named.then(|| run.id.clone());
+        pod.metadata.set_json(labels::RECORD, &record);
         let object = self.object("Pod", &name, &pod.metadata, json!({"spec": spec}));
 
         let mut owned = pod.objects;

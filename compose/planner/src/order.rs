@@ -12,13 +12,26 @@ use std::collections::{BTreeMap, BTreeSet};
 pub fn dependency_order<'a>(
     services: impl IntoIterator<Item = &'a ServiceRecord>,
 ) -> Vec<&'a ServiceRecord> {
-    let mut pending = Vec::from_iter(services);
-    pending.sort_by_key(|service| &service.name);
+    let mut pending = BTreeMap::from_iter(services.into_iter().map(|s| (s.name.as_str(), s)));
+    let mut dependents = BTreeMap::<&str, Vec<&str>>::new();
+    let mut unmet = BTreeMap::<&str, usize>::new();
+    for (&name, service) in &pending {
+        for dependency in service.depends_on.keys().filter(|d| pending.contains_key(d.as_str())) {
+            dependents.entry(dependency).or_default().push(name);
+            *unmet.entry(name).or_default() += 1;
+        }
+    }
+    let mut free = BTreeSet::from_iter(pending.keys().copied().filter(|n| !unmet.contains_key(n)));
     let mut ordered = Vec::new();
-    while !pending.is_empty() {
-        let names = BTreeSet::from_iter(pending.iter().map(|service| &service.name));
-        let is_free = |s: &&ServiceRecord| !s.depends_on.keys().any(|name| names.contains(name));
-        ordered.push(pending.remove(pending.iter().position(is_free).unwrap_or(0)));
+    while let Some(next) = free.pop_first().or_else(|| pending.keys().next().copied()) {
+        ordered.extend(pending.remove(next));
+        for dependent in dependents.remove(next).unwrap_or_default() {
+            let count = unmet.entry(dependent).or_default();
+            *count -= 1;
+            if *count == 0 {
+                free.insert(dependent);
+            }
+        }
     }
     ordered
 }

@@ -40,10 +40,6 @@ struct Ties {
 }
 
 impl Ties {
-    fn shares_claim(&self, other: &Ties) -> bool {
-        self.claims.keys().any(|name| other.claims.contains_key(name))
-    }
-
     /// Services that the file puts on different nodes mean different directories by one path.
     fn shares_path(&self, other: &Ties) -> bool {
         self.paths.shares_with(&other.paths)
@@ -56,6 +52,10 @@ impl Ties {
 pub(crate) struct Sharing {
     /// Includes the pods of inactive profiles.
     pods: Vec<Ties>,
+    /// By the name of a claim: the indexes of the pods that mount it.
+    by_claim: BTreeMap<String, Vec<usize>>,
+    /// The indexes of the pods that have paths.
+    with_paths: Vec<usize>,
     /// The names of the claims that an active service mounts.
     active: BTreeSet<String>,
     /// The names of the claims that a service without a profile mounts.
@@ -63,12 +63,42 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    /// Extends a pod's ties by those of all pods that claims connect it with. For a service without a profile, the
-    /// result does not depend on which profiles are active.
-    fn group(&self, mut ties: Ties, has_profile: bool) -> Ties {
-        let mut others = Vec::from_iter(&self.pods);
-        while let Some(next) = others.iter().position(|other| other.shares_claim(&ties)) {
-            let other = others.swap_remove(next);
+    fn add(&mut self, ties: Ties) {
+        let index = self.pods.len();
+        for claim in ties.claims.keys() {
+            self.by_claim.entry(claim.clone()).or_default().push(index);
+        }
+        if !ties.paths.is_empty() {
+            self.with_paths.push(index);
+        }
+        self.pods.push(ties);
+    }
+
+    /// The pods that claims connect with a pod, directly or indirectly. With `follows_paths`, paths connect too.
+    fn connected<'a>(&'a self, ties: &'a Ties, follows_paths: bool) -> Vec<&'a Ties> {
+        let mut reached = BTreeSet::new();
+        let mut followed_claims = BTreeSet::new();
+        let mut pending = vec![ties];
+        while let Some(member) = pending.pop() {
+            let claims = member.claims.keys().filter(|claim| followed_claims.insert(*claim));
+            let mut neighbors =
+                Vec::from_iter(claims.filter_map(|claim| self.by_claim.get(claim)).flatten());
+            if follows_paths && !member.paths.is_empty() {
+                neighbors.extend(
+                    self.with_paths.iter().filter(|index| self.pods[**index].shares_path(member)),
+                );
+            }
+            let new = neighbors.into_iter().filter(|index| reached.insert(**index));
+            pending.extend(new.map(|index| &self.pods[*index]));
+        }
+        reached.into_iter().map(|index| &self.pods[index]).collect()
+    }
+
+    /// The claims and the use of the machine of a pod, and of all pods that claims connect it with. For a service without a
+    /// profile, the result does not depend on which profiles are active.
+    fn group(&self, own: &Ties, has_profile: bool) -> Ties {
+        let mut ties = Ties::default();
+        for other in std::iter::once(own).chain(self.connected(own, false)) {
             ties.claims.extend(other.claims.clone());
             ties.uses_machine |= other.uses_machine;
             ties.addresses.extend(&other.addresses);
@@ -81,16 +111,9 @@ impl Sharing {
     /// A pod's services and paths, and those of all pods that claims or paths connect it with.
     fn path_group(&self, ties: &Ties) -> PathGroup {
         let mut group = PathGroup::default();
-        let mut others = Vec::from_iter(&self.pods);
-        let mut pending = vec![ties];
-        while let Some(member) = pending.pop() {
+        for member in std::iter::once(ties).chain(self.connected(ties, true)) {
             group.services.extend(member.services.iter().cloned());
             group.paths.extend(&member.paths);
-            let is_connected =
-                |other: &&Ties| other.shares_claim(member) || other.shares_path(member);
-            let (connected, rest): (Vec<_>, Vec<_>) = others.into_iter().partition(is_connected);
-            pending.extend(connected);
-            others = rest;
         }
         group
     }
@@ -105,7 +128,7 @@ impl Planner<'_> {
             if self.model.services[owner].profiles.is_empty() {
                 sharing.permanent.extend(ties.claims.keys().cloned());
             }
-            sharing.pods.push(ties);
+            sharing.add(ties);
         }
         let unread = Report::new(self.project);
         for (name, service) in &self.model.inactive {
@@ -120,7 +143,7 @@ impl Planner<'_> {
                 is_one_off: true,
                 replica: None,
             };
-            sharing.pods.push(self.ties(&[member]));
+            sharing.add(self.ties(&[member]));
         }
         sharing
     }
@@ -180,7 +203,7 @@ impl Planner<'_> {
         if members.iter().any(|member| member.service.extension.any_node) {
             pod.metadata.labels.insert(labels::ANY_NODE.into(), "true".into());
         }
-        let group = sharing.group(ties, !members[0].service.profiles.is_empty());
+        let group = sharing.group(&ties, !members[0].service.profiles.is_empty());
         for claim in group.claims.values() {
             needs.add_claim(claim, None);
             pod.add_volume(&claim.name, claim.volume_source());

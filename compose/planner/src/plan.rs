@@ -122,7 +122,11 @@ impl Plan {
 pub fn plan(project: &Project, inputs: &Inputs) -> Result<Plan, Rejections> {
     let report = Report::new(project);
     let model = check::model(project, inputs, &report);
-    let plan = model.map(|model| Planner::new(project, &model, inputs, &report).project());
+    let plan = model.map(|model| {
+        let plan = Planner::new(project, &model, inputs, &report).project();
+        check::spare_unselected(&model, |service| inputs.selects(service), &report);
+        plan
+    });
     report.finish(plan).map(|(plan, warnings)| Plan { warnings, ..plan })
 }
 
@@ -131,8 +135,8 @@ impl Planner<'_> {
         for name in self.inputs.scale.keys().filter(|n| !self.model.services.contains_key(*n)) {
             self.root.at("services").at(name).reject("cannot scale: there is no such service");
         }
-        let is_selected =
-            |name: &str| self.inputs.services.as_ref().is_none_or(|s| s.contains(name));
+        let is_selected = |name: &str| self.inputs.selects(name);
+        self.check_container_names();
         let mut ports = self.publish_all();
         let sharing = self.sharing();
         let mut needs = Needs::default();
@@ -154,6 +158,22 @@ impl Planner<'_> {
             external: needs.external.into_iter().collect(),
             joined_projects: self.joined_projects(),
             exact_paths: self.exact_paths(),
+        }
+    }
+
+    fn check_container_names(&self) {
+        let mut owners = BTreeMap::new();
+        for (service, definition) in &self.model.services {
+            if let Some(name) = &definition.container_name
+                && self.inputs.selects(service)
+                && let Some(other) = owners.insert(name, service)
+                && self.inputs.starts_both(service, other)
+            {
+                let key = self.root.at("services").at(service).at("container_name");
+                key.reject(format!(
+                    "container name {name:?} is already in use by service {other:?}"
+                ));
+            }
         }
     }
 

@@ -22,6 +22,10 @@ pub(crate) struct Planner<'a> {
     pub claim_names: BTreeMap<&'a str, String>,
     /// The sources of bind mounts that the file gives as relative paths.
     pub relative_binds: BTreeSet<&'a str>,
+    /// The services that a `volumes_from` names.
+    pub lenders: BTreeSet<&'a str>,
+    /// The services that have `links`.
+    pub linking: Vec<(&'a String, &'a Service)>,
 }
 
 /// A service with everything that is known about it.
@@ -46,7 +50,14 @@ impl<'a> Planner<'a> {
         report: &'a Report<'a>,
     ) -> Self {
         let volumes = model.volumes.iter().filter(|(_, volume)| !volume.external);
+        let borrowed = model.all_services().flat_map(|(_, service)| &service.volumes_from);
         Planner {
+            lenders: borrowed.filter_map(|entry| entry.split(':').next()).collect(),
+            linking: model
+                .services
+                .iter()
+                .filter(|(_, service)| !service.links.is_empty())
+                .collect(),
             project,
             model,
             inputs,

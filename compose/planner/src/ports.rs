@@ -85,7 +85,12 @@ impl Planner<'_> {
                 continue;
             };
             let others = users.entry((port.published, protocol)).or_default();
-            match others.iter().find(|(other, _)| other.overlaps(&port)) {
+            let conflicts = |(other, service): &&(PublishedPort, &str)| {
+                let is_own = *service == request.service;
+                other.overlaps(&port)
+                    && (is_own || self.inputs.starts_both(service, request.service))
+            };
+            match others.iter().find(conflicts) {
                 // One entry for `0.0.0.0` and one for `::`.
                 Some(same) if *same == (port, request.service) => {}
                 Some((_, service)) => request.key.reject(format!(

@@ -71,6 +71,13 @@ impl<'a> Report<'a> {
         Key { report: self, path: Vec::new(), location: None }
     }
 
+    /// Removes what was reported about the keys whose paths `is_withdrawn` accepts.
+    pub fn withdraw_where(&self, is_withdrawn: impl Fn(&[String]) -> bool) {
+        for list in [&self.rejections, &self.warnings] {
+            list.borrow_mut().retain(|diagnostic| !is_withdrawn(&diagnostic.path));
+        }
+    }
+
     /// The result and the warnings, unless something was rejected. Equal warnings are merged.
     pub fn finish<T>(&self, result: Option<T>) -> Result<(T, Vec<Diagnostic>), Rejections> {
         let rejections = self.rejections.take();
@@ -135,9 +142,7 @@ impl<'a> Key<'a> {
 
     /// Removes what was reported about the keys in this one, of which none takes effect.
     pub fn withdraw(&self) {
-        for list in [&self.report.rejections, &self.report.warnings] {
-            list.borrow_mut().retain(|diagnostic| !self.contains(diagnostic));
-        }
+        self.report.withdraw_where(|path| path.starts_with(&self.path));
     }
 
     fn contains(&self, diagnostic: &Diagnostic) -> bool {

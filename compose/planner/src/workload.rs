@@ -312,7 +312,8 @@ impl Planner<'_> {
         let mut metadata = metadata
             .with_user_labels(&first.service.deploy.labels, &first.key.at("deploy").at("labels"))
             .annotation(labels::CONFIG_HASH, &config_hash);
-        let mut record = WorkloadRecord::new(replicas, self.records(members, bindings));
+        let mut record =
+            WorkloadRecord::new(&self.model.name, replicas, self.records(members, bindings));
         record.offset = number - 1;
         record.on_failure = update.on_failure.clone();
         metadata.set_json(labels::RECORD, &record);

@@ -6,10 +6,14 @@ use rkube_cli::flags::GlobalFlags;
 use std::ffi::OsString;
 
 /// The words after `docker`, and the command of rkubectl that they stand for. The first match counts.
-const ALIASES: [(&str, &str); 19] = [
+const ALIASES: [(&str, &str); 27] = [
     ("compose", "compose"),
     ("build", "build"),
     ("buildx build", "build"),
+    ("buildx version", "docker --version"),
+    ("buildx prune", "builder prune"),
+    ("buildx du", "builder du"),
+    ("system info", "docker info"),
     ("builder build", "build"),
     ("builder", "builder"),
     ("image build", "build"),
@@ -25,6 +29,10 @@ const ALIASES: [(&str, &str); 19] = [
     ("container ls", "docker ps"),
     ("container list", "docker ps"),
     ("container remove", "docker rm"),
+    ("container inspect", "docker inspect --type=container"),
+    ("container prune", "docker container prune"),
+    ("container --help", "docker --help"),
+    ("container -h", "docker --help"),
     ("container", "docker"),
 ];
 
@@ -37,8 +45,17 @@ pub fn expand(args: &[OsString]) -> Vec<OsString> {
     if from_verb.first().is_none_or(|verb| verb != "docker") {
         return expanded;
     }
+    if from_verb[1..] == ["-v"] {
+        expanded[args.len() - 1] = "--version".into();
+        return expanded;
+    }
     // Global flags may also follow `docker`.
     let words = from_command(&globals, from_verb);
+    if words.first().is_some_and(|word| word == "help") {
+        expanded.remove(args.len() - words.len());
+        expanded.push("--help".into());
+        return expand(&expanded);
+    }
     for (typed, meant) in ALIASES {
         let typed = Vec::from_iter(typed.split(' ').map(String::from));
         if words.starts_with(&typed) {
@@ -70,6 +87,9 @@ mod tests {
             ("docker container rm build", "docker rm build"),
             ("docker run docker compose", "docker run docker compose"),
             ("docker --help", "docker --help"),
+            ("docker help image ls", "docker images --help"),
+            ("docker -v", "docker --version"),
+            ("docker container inspect db", "docker inspect --type=container db"),
             ("-n docker compose up", "-n docker compose up"),
             ("exec dind -- docker build .", "exec dind -- docker build ."),
         ] {

@@ -1,11 +1,10 @@
 //! What a user means who types a command of Docker, or one of the other program.
 
 use rkube_cli::error::did_you_mean;
-use rkube_process::manual;
 
 /// The commands that `rkubectl docker` has under Docker's names.
 const OF_DOCKER: &str = "build run ps logs exec kill stop start restart rm pull push tag images rmi cp inspect login logout \
-    load save network volume system";
+    load save network volume system info stats port";
 /// The commands of `rkube`. A test there compares them.
 pub const OF_RKUBE: &str = "up server agent doctor install upgrade stop uninstall token member snapshot backup rotate image \
     kubeconfig node cleanup hollow";
@@ -26,10 +25,40 @@ const OTHERS: [(&str, &[&str]); 14] = [
     ("up", &["rkubectl compose up"]),
     ("version", &["rkube --version"]),
 ];
-const WITHOUT_EQUIVALENT: &str =
-    "commit export import pause port rename search service unpause update";
-/// The other commands of Docker that `rkubectl docker` lacks.
-const ELSEWHERE: &str = "attach context create events info stack stats swarm top wait";
+/// The commands of Docker that `rkubectl docker` lacks, and what to do instead. The first match counts.
+const INSTEAD: [(&[&str], &str); 16] = [
+    (&["commit", "import"], "describe the image in a Dockerfile, and run `rkubectl docker build`"),
+    (
+        &["export", "diff"],
+        "`rkubectl docker cp CONTAINER:/ -` writes a container's files as an archive",
+    ),
+    (
+        &["history", "image history"],
+        "`rkubectl docker image inspect` shows an image's layers and settings",
+    ),
+    (
+        &["pause", "unpause", "checkpoint"],
+        "use `rkubectl docker stop` and `start`, which keep the container's files",
+    ),
+    (&["rename", "update"], "remove the container and run it again; a named volume keeps its data"),
+    (&["events", "system events"], "run `rkubectl events --all-namespaces --watch`"),
+    (
+        &["network connect", "network disconnect"],
+        "a container keeps its networks; repeat `run` with one --network for each, or change the Compose file",
+    ),
+    (&["context"], "`rkubectl config get-contexts` and `use-context` choose the cluster"),
+    (&["buildx"], "the nodes build, so there is no builder to manage; run `rkubectl docker build`"),
+    (&["manifest", "trust", "scout"], "use a program for registries, such as skopeo"),
+    (&["search"], "search on the registry's website"),
+    (&["stack", "service"], "`rkubectl compose up` deploys services on all nodes"),
+    (&["swarm"], "`rkubectl cluster create` makes a cluster of several machines"),
+    (&["node"], "run `rkubectl get nodes`"),
+    (
+        &["secret", "config"],
+        "declare it in the Compose file, or run `rkubectl create secret` or `create configmap`",
+    ),
+    (&["plugin"], "volumes of other systems need a CSI driver; see `rkubectl get storageclasses`"),
+];
 /// The flags of `docker run` that `rkubectl run` lacks, or that mean something else to it.
 const RUN_FLAGS: &str = "-d -e -p -P -u -v -w --detach --entrypoint --env-file --mount --name --net --network --publish \
     --volume --workdir";
@@ -64,23 +93,23 @@ pub fn of_unknown_command(words: &[String]) -> Option<String> {
             _ => format!("rkube {word}"),
         });
     }
-    if has(WITHOUT_EQUIVALENT, word) {
-        return Some(format!(
-            "rkube has no `docker {word}`; {} lists what it has instead.",
-            manual::page("migration.md")
-        ));
-    }
-    (!commands.is_empty()).then(|| did_you_mean(&commands))
+    if commands.is_empty() { instead(words) } else { Some(did_you_mean(&commands)) }
+}
+
+/// What to do instead of the command of Docker with which `words` start, if rkube lacks it.
+fn instead(words: &[String]) -> Option<String> {
+    let is_typed =
+        |command: &&&str| command.split(' ').eq(words.iter().take(command.split(' ').count()));
+    INSTEAD.iter().find_map(|(commands, advice)| {
+        let command = commands.iter().find(is_typed)?;
+        Some(format!("rkube has no `docker {command}`; {advice}."))
+    })
 }
 
 /// The text after the error about a command that exists, if the `words` from its name on are meant for Docker.
 pub fn of_misused_command(words: &[String]) -> Option<String> {
-    if let [docker, word, ..] = words
-        && docker == "docker"
-        && (has(ELSEWHERE, word) || has(WITHOUT_EQUIVALENT, word))
-    {
-        let page = manual::page("migration.md");
-        return Some(format!("{page} lists the equivalents of Docker's other commands."));
+    if words.first().is_some_and(|word| word == "docker") {
+        return instead(super::from_command(&super::command(), words));
     }
     let words = Vec::from_iter(words.iter().map(String::as_str).take_while(|word| *word != "--"));
     let has_flag = |flags: &str| {
@@ -95,9 +124,9 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
         ["compose", "events", ..] => "events --namespace PROJECT --watch".to_owned(),
         ["compose", "pause", ..] => "compose stop".to_owned(),
         ["compose", "unpause", ..] => "compose start".to_owned(),
-        ["compose", "attach", ..] => "compose logs --follow".to_owned(),
-        ["compose", "volumes", ..] => "volume list --namespace PROJECT".to_owned(),
-        ["image", "prune", ..] => "builder prune --images".to_owned(),
+        ["compose", "attach", ..] => "docker attach CONTAINER".to_owned(),
+        ["compose", "volumes", ..] => "docker volume ls --namespace PROJECT".to_owned(),
+        ["image", "prune", ..] => "docker image prune".to_owned(),
         ["up", ..] if has_flag("-d --detach --build --wait -f --file") => "compose up".to_owned(),
         ["stop", name, ..] if !name.starts_with('-') => "docker stop".to_owned(),
         _ => return None,

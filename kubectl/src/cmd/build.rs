@@ -71,8 +71,16 @@ pub struct BuildArgs {
     #[arg(long)]
     cluster_wide: bool,
     /// Write the image's files to DIR, to type=tar,dest=FILE, or as an archive to stdout with -
-    #[arg(long, short = 'o', value_name = "DIR", value_parser = str::parse::<Output>)]
-    output: Option<Output>,
+    #[arg(long, short = 'o', value_name = "DIR", value_parser = destination)]
+    output: Option<Destination>,
+    /// The file to write the image's digest, ID and names to, as JSON
+    #[arg(long, value_name = "FILE")]
+    metadata_file: Option<PathBuf>,
+    /// Only check the Dockerfile and the options
+    #[arg(long)]
+    check: bool,
+    #[command(flatten)]
+    ignored: IgnoredFlags,
     /// The file to write the image's ID to
     #[arg(long, value_name = "FILE")]
     iidfile: Option<PathBuf>,
@@ -86,8 +94,51 @@ pub struct BuildArgs {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Accepted for compatibility with Docker: the image is always loaded, and containers are always removed
-    #[arg(long, hide = true, aliases = ["rm", "force-rm"])]
+    #[arg(long, hide = true, aliases = ["rm", "force-rm", "compress"])]
     load: bool,
+}
+
+/// The flags that concern only Docker's own builders, caches and attestations.
+#[derive(Args, Debug)]
+struct IgnoredFlags {
+    #[arg(long, hide = true, alias = "cache-to")]
+    cache_from: Vec<String>,
+    #[arg(long, hide = true, aliases = ["sbom", "attest"], num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    provenance: Vec<String>,
+    #[arg(long, hide = true)]
+    builder: Option<String>,
+}
+
+impl IgnoredFlags {
+    fn warn(&self, ctx: &Context) {
+        let wants_attestation = self.provenance.iter().any(|value| value != "false");
+        let notes = [
+            (
+                !self.cache_from.is_empty(),
+                "--cache-from and --cache-to: ignored: each node keeps its own cache",
+            ),
+            (wants_attestation, "--provenance and --sbom: ignored: the image gets no attestations"),
+            (self.builder.is_some(), "--builder: ignored: --node chooses where to build"),
+        ];
+        notes.iter().filter(|(is_given, _)| *is_given).for_each(|(_, note)| ctx.io.warn(note));
+    }
+}
+
+/// The value of `--output`.
+#[derive(Clone, Debug, PartialEq)]
+enum Destination {
+    /// The cluster's images, which is the default.
+    Images,
+    Registry,
+    Files(Output),
+}
+
+fn destination(text: &str) -> Result<Destination, &'static str> {
+    match text {
+        "type=docker" | "type=image" | "type=image,push=false" => Ok(Destination::Images),
+        "type=registry" | "type=image,push=true" => Ok(Destination::Registry),
+        _ => text.parse().map(Destination::Files),
+    }
 }
 
 #[derive(Args, Debug)]
@@ -120,8 +171,12 @@ enum Action {
 /// Builds an image, and prints the reference with which a pod runs it.
 pub async fn build(ctx: &Context, args: &BuildArgs) -> Result<()> {
     let options = options(ctx, args)?;
+    args.ignored.warn(ctx);
+    if args.check {
+        return build::check(&options);
+    }
     let built = build::build(ctx, &options).await?;
-    let may_surprise = options.audience == Audience::ByName && !args.push && !args.quiet;
+    let may_surprise = options.audience == Audience::ByName && !options.push && !args.quiet;
     if let Some(tag) = args.tag.iter().find(|tag| may_surprise && names_registry(tag))
         && Scope::of(ctx).await? == Scope::Cluster
     {
@@ -130,11 +185,19 @@ pub async fn build(ctx: &Context, args: &BuildArgs) -> Result<()> {
             "Manifests outside the namespace {namespace} get {tag} from its registry; --push or --cluster-wide gives them this build."
         ));
     }
-    if let Some(path) = &args.iidfile {
-        std::fs::write(path, &built.id)
+    let metadata = serde_json::json!({
+        "containerimage.digest": built.digest,
+        "containerimage.config.digest": built.id,
+        "image.name": args.tag.join(","),
+    });
+    for (path, content) in
+        [(&args.iidfile, built.id.clone()), (&args.metadata_file, metadata.to_string())]
+    {
+        let Some(path) = path else { continue };
+        std::fs::write(path, content)
             .map_err(|e| Error::msg(format!("failed to write {path:?}: {e}")))?;
     }
-    if built.shared && args.output != Some(Output::Stdout) {
+    if built.shared && options.output != Some(Output::Stdout) {
         ctx.io.line(&built.reference);
     }
     Ok(())
@@ -146,7 +209,11 @@ fn options(ctx: &Context, args: &BuildArgs) -> Result<BuildOptions> {
             "remote contexts are not supported: clone or download the files first",
         ));
     }
-    if args.output == Some(Output::Stdout) && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+    let output = match &args.output {
+        Some(Destination::Files(output)) => Some(output.clone()),
+        _ => None,
+    };
+    if output == Some(Output::Stdout) && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         return Err(Error::msg("refusing to write an archive to a terminal: redirect stdout"));
     }
     let is_stdin = |path: &PathBuf| path.as_os_str() == "-";
@@ -188,8 +255,8 @@ fn options(ctx: &Context, args: &BuildArgs) -> Result<BuildOptions> {
         no_cache: args.no_cache,
         no_cache_stages: args.no_cache_filter.clone(),
         pull: args.pull,
-        push: args.push,
-        output: args.output.clone(),
+        push: args.push || args.output == Some(Destination::Registry),
+        output,
         network: args.network.unwrap_or_default(),
         extra_hosts: args.add_host.clone(),
         node: args.node.clone(),
@@ -259,7 +326,10 @@ pub async fn builder(ctx: &Context, args: &BuilderArgs) -> Result<()> {
         Scope::confine(ctx, namespace).await;
     }
     if let Action::Prune { images: true, .. } = args.action {
-        images::prune(ctx).await?.iter().for_each(|name| ctx.io.line(format!("removed {name}")));
+        images::prune(ctx, |_| true)
+            .await?
+            .iter()
+            .for_each(|name| ctx.io.line(format!("removed {name}")));
     }
     let nodes = build::builders(ctx, args.node.as_deref()).await?;
     let requests = Vec::from_iter(nodes.iter().map(|node| async {

@@ -51,7 +51,7 @@ services:
     };
     let project = Project::new(cluster, "cycle", &file("one", "  old: {<<: *server}"));
     let started = project.progress("up --wait");
-    assert_has(&started, &["Container cycle-web-1  Started"]);
+    assert_has(&started, &["Container cycle-web-1 Started"]);
     assert_eq!(project.compose("exec web wget -qO- http://db/runs").ok(), "run\n");
     assert_has(&project.compose("ps").ok(), &["cycle-db-1", "(healthy)"]);
     let db = project.compose("ps -q db").ok();
@@ -62,9 +62,9 @@ services:
     assert_has(
         &second,
         &[
-            "db-1  Running",
-            "migrate-1  Started",
-            "web-2  Recreated",
+            "db-1 Running",
+            "migrate-1 Started",
+            "web-2 Recreated",
             "orphan containers (cycle-old-1)",
         ],
     );
@@ -78,7 +78,7 @@ services:
         (project.compose("logs --index 2 web").ok() == "web-2  | two\n").then_some(())
     });
 
-    assert_has(&project.progress("down --remove-orphans"), &["cycle-old-1  Removed"]);
+    assert_has(&project.progress("down --remove-orphans"), &["cycle-old-1 Removed"]);
     let kinds = "pods,deployments,jobs,services,networkpolicies,pvc";
     assert_eq!(project.names(kinds), "persistentvolumeclaim/data\n");
     project.progress("up -d db");
@@ -197,7 +197,13 @@ services:
     let printed = || std::fs::read_to_string(&log).unwrap();
     eventually("the first pod's greeting", 60, || printed().contains("hello").then_some(()));
     cluster
-        .rkubectl(&["delete", "pod", "-n", "attached", project.compose("ps -q web").ok().trim()])
+        .rkubectl(&[
+            "delete",
+            "pod",
+            "-n",
+            "attached",
+            project.compose("ps --format {{.Pod}} web").ok().trim(),
+        ])
         .ok();
     eventually("the next pod's greeting", 60, || {
         (printed().matches("hello").count() == 2).then_some(())
@@ -232,9 +238,10 @@ services:
     // A shell would drop this variable, so the output comes from the log.
     assert_eq!(run(&["--name", "kept", "-e", "a.b=c"], "echo early; wc -c").ok(), "early\n4\n");
     assert_has(&project.compose("ps -a").ok(), &["kept", "Exited (0)"]);
+    assert_has(&run(&["--rm"], "true").stderr, &["orphan containers (kept)"]);
 
     let line = format!(
-        "{RKUBECTL} compose --progress quiet run --rm --no-deps tool 'test -t 0 && echo terminal'"
+        "{RKUBECTL} compose --progress quiet run --rm --remove-orphans --no-deps tool 'test -t 0 && echo terminal'"
     );
     let (terminal, _held_open) = std::io::pipe().unwrap();
     assert_eq!(

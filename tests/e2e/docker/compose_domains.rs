@@ -102,7 +102,7 @@ fn traefik(cluster: &Cluster) {
     expect("ann:test@", "/admin/office", "HTTP/1.1 403");
 
     project.write(&format!("{LABELED}      - traefik.enable=false"));
-    assert_has(&project.progress("up -d admin"), &["Route http://load.example/admin  Removed"]);
+    assert_has(&project.progress("up -d admin"), &["Route http://load.example/admin Removed"]);
     expect("", "/admin", "HTTP/1.1 404");
     project.progress("down");
 }

@@ -92,7 +92,7 @@ fn moved_tag(cluster: &Cluster) {
 
     cluster.node("kill", oldest);
     let _killed = KilledNode { cluster, node: oldest.into() };
-    assert_has(&project.progress("up -d"), &["web-1  Running"]);
+    assert_has(&project.progress("up -d"), &["web-1 Running"]);
     assert_eq!(image(), first);
     assert_has(&project.progress("up -d --pull always"), &["Recreated"]);
     assert_ne!(image(), first);
@@ -109,7 +109,7 @@ fn interrupt(cluster: &Cluster) {
     };
     let project = Project::new(cluster, "interrupt", &file("one"));
     project.progress("up --wait");
-    let pod = project.compose("ps -q").ok();
+    let pod = project.compose("ps --format {{.Pod}}").ok();
     let in_old = |script| {
         cluster.rkubectl(&["-n", "interrupt", "exec", pod.trim(), "--", "sh", "-c", script])
     };

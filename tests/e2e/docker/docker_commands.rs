@@ -319,6 +319,9 @@ fn sequences(cluster: &Cluster) {
     assert_has(&shell.ok("docker run --rm --link two shell wget -qO- two:8080"), &["two from"]);
     shell.ok("docker rm -f $(docker ps -q); docker run -d --rm --name brief shell true");
     eventually("the removal", 60, || shell.ok("docker ps -aq").is_empty().then_some(()));
+    // The name is free at once, although the cluster is still removing the pod.
+    shell.ok("for n in 1 2 3; do docker run --rm --name brief shell true; done");
+    assert_eq!(shell.ok("docker ps -aq; docker container prune -f"), "");
     assert_eq!(shell.objects("job,pod,service,secret"), "");
 }
 
@@ -352,7 +355,7 @@ fn takeover(cluster: &Cluster) {
 
     shell.write("project/compose.yaml", &file.replace("Level=2", "Level=3"));
     shell.ok(&up);
-    shell.fails("docker exec db true", 1, "a Compose file has taken over db");
+    shell.ok("docker exec db true");
     let kept = shell
         .ok("cd project; docker compose exec db sh -c 'cat /rows/file /own/file; echo $PASSWORD'");
     assert_eq!(kept, "once\nanonymous\npa$$\"word");

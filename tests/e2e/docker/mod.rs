@@ -18,6 +18,7 @@ pub mod docker_pods;
 pub mod docker_volumes;
 pub mod first_mistakes;
 pub mod names;
+pub mod one_docker;
 pub mod private_registry;
 pub mod random_compose;
 pub mod shared_images;

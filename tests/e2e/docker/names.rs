@@ -61,8 +61,9 @@ services: {{{service}: {{<<: *server, stop_grace_period: 0s, volumes: ['data:/da
     assert_eq!(user.sh(&copy).ok(), "precious\n");
     assert_eq!(project.sh("db", "cat /shared/g"), "precious\n");
     assert_eq!(
-        user.sh("docker ps -a --format {{.Names}}; docker logs copy").ok(),
-        "copy\nprecious\n"
+        user.sh("docker ps -af volume=names_data --format {{.Names}} | sort; docker logs copy")
+            .ok(),
+        "copy\nnames-db-1\nprecious\n"
     );
     assert_has(
         &user.sh(&format!("docker run --name copy {SHELL} true")).fails(),
@@ -90,7 +91,7 @@ services: {{{service}: {{<<: *server, stop_grace_period: 0s, volumes: ['data:/da
         &user.sh("docker volume rm names_data").fails(),
         &["in use by the container names-postgres-1"],
     );
-    assert_has(&project.progress("down -v"), &["names_data  Kept"]);
+    assert_has(&project.progress("down -v"), &["names_data Kept"]);
     user.sh("docker rm copy; docker volume rm names_data names_app names_early").ok();
     assert_eq!(cluster.get(&["pvc", "-n", "names"], "{.items[*].metadata.name}"), "");
 }
@@ -157,5 +158,5 @@ fn paths(cluster: &Cluster) {
     moved.ok();
     let node = nodes(&project);
     assert!(node != "node-2" && !node.contains(' '), "{node}");
-    assert_has(&project.progress("up -d"), &["writer-1  Running", "reader-1  Running"]);
+    assert_has(&project.progress("up -d"), &["writer-1 Running", "reader-1 Running"]);
 }

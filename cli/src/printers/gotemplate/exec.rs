@@ -1,5 +1,6 @@
 //! Executes a parsed template against an object.
 
+use super::GoTemplate;
 use super::functions::{self, show, truth};
 use super::parse::{Node, Operand, Pipeline};
 use serde_json::Value;
@@ -7,22 +8,18 @@ use serde_json::Value;
 /// The depth of templates and blocks from which no further template is included, since one may include itself.
 const MAX_DEPTH: usize = 300;
 
-pub fn run(
-    nodes: &[Node],
-    defined: &[(String, Vec<Node>)],
-    data: &Value,
-    strict: bool,
-) -> Result<String, String> {
+pub fn run(template: &GoTemplate, data: &Value) -> Result<String, String> {
     let mut run = Run {
-        defined,
+        defined: &template.defined,
         root: data.clone(),
         variables: Vec::new(),
         out: String::new(),
-        strict,
+        strict: template.strict,
+        calls_maps: template.calls_maps,
         depth: 0,
     };
     run.variables.push((String::new(), data.clone()));
-    run.nodes(nodes, data)?;
+    run.nodes(&template.nodes, data)?;
     Ok(run.out)
 }
 
@@ -32,6 +29,7 @@ struct Run<'a> {
     variables: Vec<(String, Value)>,
     out: String,
     strict: bool,
+    calls_maps: bool,
     depth: usize,
 }
 
@@ -192,6 +190,12 @@ impl Run<'_> {
         dot: &Value,
     ) -> Result<Value, String> {
         let Operand::Function(name) = &command[0] else {
+            if let [method, Operand::Literal(Value::String(key))] = command
+                && self.calls_maps
+                && let Value::Object(map) = self.operand(pipeline, method, dot)?
+            {
+                return Ok(map.get(key).cloned().unwrap_or_else(|| "".into()));
+            }
             if command.len() > 1 || piped.is_some() {
                 return Err(at(pipeline, "can't give argument to non-function"));
             }

@@ -17,6 +17,8 @@ pub struct GoTemplate {
     defined: Vec<(String, Vec<parse::Node>)>,
     /// Whether a missing key is an error instead of `<no value>`.
     pub strict: bool,
+    /// Whether a map can be called with a key, like the method `.Label` in Docker's formats.
+    pub calls_maps: bool,
 }
 
 impl GoTemplate {
@@ -24,7 +26,7 @@ impl GoTemplate {
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut defined = Vec::new();
         let nodes = parse::parse(text, &mut defined)?;
-        Ok(GoTemplate { text: text.into(), nodes, defined, strict: false })
+        Ok(GoTemplate { text: text.into(), nodes, defined, strict: false, calls_maps: false })
     }
 
     /// The template's source text.
@@ -41,7 +43,7 @@ impl GoTemplate {
 
     /// Like [`Self::render`], for the output of a Go program whose fields have integer types.
     pub fn render_with_integers(&self, object: &Value) -> Result<String, String> {
-        exec::run(&self.nodes, &self.defined, object, self.strict)
+        exec::run(self, object)
     }
 }
 

@@ -31,6 +31,9 @@ pub struct BuildArgs {
     /// Also build the images of dependencies
     #[arg(long)]
     pub with_dependencies: bool,
+    /// Accepted for compatibility with Docker Compose: builds always run in parallel, and leave no containers
+    #[arg(long, hide = true, aliases = ["force-rm", "compress"])]
+    pub parallel: bool,
 }
 
 #[derive(Args, Debug)]

@@ -1,5 +1,6 @@
 //! The command line of `compose`, with the flags of Docker Compose.
 
+mod ignored;
 mod images;
 mod releases;
 
@@ -7,6 +8,9 @@ pub use images::{BuildArgs, PullArgs, PushArgs};
 pub use releases::{ReleasesArgs, RollbackArgs};
 
 use clap::{Args, Subcommand, ValueEnum};
+use ignored::IgnoredFlags;
+use rkube_cli::context::Context;
+use rkube_cli::error::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +19,11 @@ use std::time::Duration;
 pub struct ComposeArgs {
     #[command(flatten)]
     pub(super) project: ProjectFlags,
+    /// Only print what `up` would do
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    ignored: IgnoredFlags,
     #[command(subcommand)]
     pub(super) verb: Verb,
 }
@@ -22,7 +31,16 @@ pub struct ComposeArgs {
 impl ComposeArgs {
     /// Whether the command is to run on the copy of a plan.
     pub fn is_dry_run(&self) -> bool {
-        matches!(&self.verb, Verb::Up(up) if up.dry_run)
+        matches!(&self.verb, Verb::Up(up) if up.dry_run || self.dry_run)
+    }
+
+    /// Checks the flags of a command that is no dry run.
+    pub(super) fn check(&self, ctx: &Context) -> Result<()> {
+        if self.dry_run {
+            return Err(Error::msg("--dry-run works only with `up`; nothing was done"));
+        }
+        self.ignored.warn(ctx);
+        Ok(())
     }
 }
 
@@ -63,7 +81,7 @@ pub struct ProjectFlags {
     #[arg(long)]
     pub proxy_labels: bool,
     /// Style of the progress output
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, value_enum, default_value_t, env = "COMPOSE_PROGRESS")]
     pub progress: rkube_cli::build::Progress,
     /// When to color the prefixes of log lines
     #[arg(long, value_enum, default_value_t)]
@@ -284,6 +302,9 @@ pub struct UpArgs {
     /// Only print what would happen, like `rkubectl plan compose up`
     #[arg(long)]
     pub dry_run: bool,
+    /// Accepted for compatibility with Docker Compose: there is no menu
+    #[arg(long, hide = true)]
+    pub menu: bool,
 }
 
 #[derive(Args, Debug)]
@@ -391,9 +412,22 @@ pub struct CpArgs {
 pub struct StatsArgs {
     #[command(flatten)]
     pub services: Services,
+    #[command(flatten)]
+    pub flags: StatsFlags,
+}
+
+/// The flags that `compose stats` and `docker stats` share.
+#[derive(Args, Debug)]
+pub struct StatsFlags {
     /// Print the usage once, instead of every two seconds
     #[arg(long)]
     pub no_stream: bool,
+    /// Output format: table, json, a Go template, or `table` followed by a Go template
+    #[arg(long, default_value = "table")]
+    pub format: String,
+    /// Do not shorten IDs
+    #[arg(long)]
+    pub no_trunc: bool,
 }
 
 #[derive(Args, Debug)]
@@ -425,6 +459,9 @@ pub struct VersionArgs {
     /// Print only the version number
     #[arg(long)]
     pub short: bool,
+    /// Output format
+    #[arg(long, short = 'f', value_parser = ["pretty", "json"], default_value = "pretty")]
+    pub format: String,
 }
 
 #[derive(Args, Debug, Default)]
@@ -457,7 +494,7 @@ pub struct PsArgs {
     /// Also list stopped and one-off containers
     #[arg(long, short = 'a')]
     pub all: bool,
-    /// Print only the names of the pods
+    /// Print only the IDs of the containers
     #[arg(long, short = 'q')]
     pub quiet: bool,
     /// Print only the names of the services
@@ -472,7 +509,7 @@ pub struct PsArgs {
     /// Filter of the form status=STATE
     #[arg(long, value_parser = parse_filter)]
     pub filter: Option<String>,
-    /// Do not shorten commands
+    /// Do not shorten IDs and commands
     #[arg(long)]
     pub no_trunc: bool,
 }
@@ -583,8 +620,11 @@ pub struct RunArgs {
     #[arg(long, short = 'l', value_name = "NAME=VALUE")]
     pub label: Vec<String>,
     /// Volume or bind mount; may be repeated
-    #[arg(long, short = 'v', value_name = "[SOURCE:]TARGET[:MODE]")]
+    #[arg(long, short = 'v', alias = "volumes", value_name = "[SOURCE:]TARGET[:MODE]")]
     pub volume: Vec<String>,
+    /// File of variables for the container; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub env_from_file: Vec<String>,
     /// Port to publish; may be repeated
     #[arg(long, short = 'p', value_name = "[[IP:]PORT:]PORT")]
     pub publish: Vec<String>,

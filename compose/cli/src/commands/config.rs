@@ -22,6 +22,13 @@ pub fn config(ctx: &Context, flags: &ProjectFlags, args: &ConfigArgs) -> Result<
     if !args.selected.names.is_empty() {
         restrict(&mut model, &args.selected.names);
     }
+    let lists_names =
+        args.services || args.volumes || args.networks || args.images || args.profiles;
+    if !lists_names {
+        keys(&model["services"])
+            .try_for_each(|name| project.require_environment(name))
+            .map_err(invalid)?;
+    }
     let services = || model["services"].as_object().into_iter().flatten();
     let names: BTreeSet<String> = if args.quiet {
         return Ok(());
@@ -51,9 +58,25 @@ pub fn config(ctx: &Context, flags: &ProjectFlags, args: &ConfigArgs) -> Result<
     } else if args.output.format == "json" {
         return write(ctx, &args.output, json::pretty(&model));
     } else {
-        return write(ctx, &args.output, project_yaml(&model));
+        return write(ctx, &args.output, project_yaml(&without_unset(model)));
     };
     write(ctx, &args.output, names.iter().map(|name| printable(name) + "\n").collect())
+}
+
+/// Removes the keys that Docker Compose prints only in JSON while they are not set.
+fn without_unset(mut model: Value) -> Value {
+    let unset = [
+        ("services", "command", Value::Null),
+        ("services", "entrypoint", Value::Null),
+        ("networks", "ipam", json!({})),
+    ];
+    for (section, key, value) in unset {
+        let entries = model.get_mut(section).and_then(Value::as_object_mut).into_iter().flatten();
+        for entry in entries.filter_map(|(_, entry)| entry.as_object_mut()) {
+            entry.retain(|name, actual| name != key || *actual != value);
+        }
+    }
+    model
 }
 
 /// A project as YAML, with its sections in the usual order.

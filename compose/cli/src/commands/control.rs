@@ -8,10 +8,11 @@ use crate::lifecycle::Lifecycle;
 use crate::lock::{self, interruptible};
 use crate::order::{closure, depends_on, restarts_with};
 use crate::ports;
-use crate::project::Deployed;
+use crate::project::{Deployed, Running};
 use crate::reread::reread;
 use crate::rollout::conflicts;
 use crate::rollout::decide::{Action, Recreate, Step, steps};
+use crate::session::Session;
 use crate::state::{Container, OwnedWorkload};
 use futures::future::try_join_all;
 use http::Method;
@@ -29,7 +30,7 @@ pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Res
     let began = Instant::now();
     let lifecycle = Lifecycle::new(&deployed.session, &deployed.tracker, None);
     let changes = async {
-        let steps = prepare_start(&deployed, names).await?;
+        let steps = prepare_start(&deployed, names, true).await?;
         let launch = lifecycle.launch(&steps, async |_| Ok(()));
         let launched = lifecycle.within_timeout(&steps, args.wait, began, launch).await?;
         Ok((steps, launched))
@@ -40,17 +41,21 @@ pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Res
         .await
 }
 
-/// Starts the named services, or else all, with their dependencies.
-pub async fn start_deployed(deployed: &Deployed<'_>, names: &[String]) -> Result<()> {
-    let steps = prepare_start(deployed, names).await?;
+/// Starts the named services, without their dependencies.
+pub async fn start_alone(deployed: &Deployed<'_>, names: &[String]) -> Result<()> {
+    let steps = prepare_start(deployed, names, false).await?;
     Lifecycle::new(&deployed.session, &deployed.tracker, None)
         .launch(&steps, async |_| Ok(()))
         .await
         .map(drop)
 }
 
-/// The steps of [`start_deployed`], after checking their ports and renewing their files.
-async fn prepare_start(deployed: &Deployed<'_>, names: &[String]) -> Result<Vec<Step>> {
+/// The steps that start the named services, or else all, after obtaining their ports and renewing their files.
+async fn prepare_start(
+    deployed: &Deployed<'_>,
+    names: &[String],
+    with_dependencies: bool,
+) -> Result<Vec<Step>> {
     let Deployed { session, workloads, .. } = deployed;
     for name in names {
         let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
@@ -60,7 +65,10 @@ async fn prepare_start(deployed: &Deployed<'_>, names: &[String]) -> Result<Vec<
             )));
         }
     }
-    let selected = closure(deployed.select(names), workloads, depends_on);
+    let mut selected = deployed.select(names);
+    if with_dependencies {
+        selected = closure(selected, workloads, depends_on);
+    }
     if selected.is_empty() {
         return Err(Error::msg(format!(
             "project {:?} has no container to start; run `up`",
@@ -74,18 +82,25 @@ async fn prepare_start(deployed: &Deployed<'_>, names: &[String]) -> Result<Vec<
         services.extend(owner.depends_on.keys().cloned());
     }
     let steps = resume(deployed, &selected, &services)?;
-    let started = Vec::from_iter(steps.iter().filter(|step| step.action == Action::Start).cloned());
-    check_ports(deployed, &started).await?;
+    // A container whose node has not yet reported it as created needs only an update.
+    let started = Vec::from_iter(steps.iter().filter(|step| step.action != Action::Keep).cloned());
+    obtain_ports(deployed, &started).await?;
     reread(deployed, &started).await?;
     Ok(steps)
 }
 
-/// Rejects a start if others have taken the ports that were released at the stop.
-async fn check_ports(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
+/// Rejects a start if others have taken the ports that were released at the stop. Takes those of containers that have exited.
+async fn obtain_ports(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
     let Deployed { session, tracker, .. } = deployed;
     let workloads = Vec::from_iter(steps.iter().map(|step| step.workload.clone()));
     if ports::published(&workloads).next().is_none() {
         return Ok(());
+    }
+    let exited = tracker.read(|snapshot| {
+        ports::check_within_project(snapshot, &session.project, &workloads, |_| false)
+    })??;
+    for workload in &exited {
+        ports::release(session, tracker, workload).await?;
     }
     let holders = ports::holders(session).await?;
     ports::check(&workloads, &holders)?;
@@ -119,23 +134,21 @@ pub async fn kill(ctx: &Context, flags: &ProjectFlags, args: &KillArgs) -> Resul
         return stop(ctx, flags, &args.services, Some(0)).await;
     }
     let names = &args.services.names;
-    send_signal(&Deployed::find(ctx, flags, names).await?, names, signal).await
+    let deployed = Deployed::find(ctx, flags, names).await?;
+    send_signal(&deployed.session, &deployed.running(names, None)?, signal).await
 }
 
 pub fn parse_signal(name: &str) -> Result<u8> {
     signal_number(name).ok_or_else(|| Error::msg(format!("invalid value {name:?} for --signal")))
 }
 
-/// Sends a signal to the running containers of the named services, or else of all.
-pub async fn send_signal(deployed: &Deployed<'_>, names: &[String], signal: u8) -> Result<()> {
-    let ctx = deployed.session.ctx;
+pub async fn send_signal(session: &Session<'_>, running: &[Running], signal: u8) -> Result<()> {
     let signal = signal.to_string();
-    let running = deployed.running(names, None)?;
     let sends = running.iter().map(async |target| {
         let route = Route::processes(target, &["signal"]).with_query("number", &signal);
-        let route = route.scoped(ctx, &deployed.session.namespace).await?;
-        route.send(deployed.session.http, Method::POST, Vec::new()).await?;
-        deployed.session.report("Container", &target.name, "Killed");
+        let route = route.scoped(session.ctx, &session.namespace).await?;
+        route.send(session.http, Method::POST, Vec::new()).await?;
+        session.report("Container", &target.name, "Killed");
         Ok(())
     });
     try_join_all(sends).await.map(drop)
@@ -162,7 +175,7 @@ pub async fn restart_deployed(deployed: &Deployed<'_>, args: &RestartArgs) -> Re
     for step in &mut steps {
         step.action = Action::Restart;
     }
-    check_ports(deployed, &steps).await?;
+    obtain_ports(deployed, &steps).await?;
     reread(deployed, &steps).await?;
     let lifecycle = Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds);
     lifecycle.launch(&steps, async |_| Ok(())).await.map(drop)

@@ -27,7 +27,12 @@ pub fn remote(text: &str) -> Option<(&str, &str)> {
 pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()> {
     let services = [&args.source, &args.destination].into_iter().filter_map(|path| remote(path));
     let names = Vec::from_iter(services.map(|(service, _)| service.to_owned()));
-    copy(&Deployed::find(ctx, flags, &names).await?, args).await
+    let is_selected = |container: &Container<'_>| {
+        !container.workload.is_one_off()
+            && names.contains(&container.service.name)
+            && args.index.is_none_or(|index| index == container.number)
+    };
+    copy(&Deployed::find(ctx, flags, &names).await?, args, is_selected).await
 }
 
 /// One side of a copy is a container, and the other is local.
@@ -46,7 +51,12 @@ struct Target {
     is_running: bool,
 }
 
-pub async fn copy(deployed: &Deployed<'_>, args: &CpArgs) -> Result<()> {
+/// Copies to the selected containers, or from the first of them.
+pub async fn copy(
+    deployed: &Deployed<'_>,
+    args: &CpArgs,
+    is_selected: impl Fn(&Container<'_>) -> bool,
+) -> Result<()> {
     let ((service, path), local, is_upload) =
         match (remote(&args.source), remote(&args.destination)) {
             (Some(source), None) => (source, &args.destination, false),
@@ -55,7 +65,11 @@ pub async fn copy(deployed: &Deployed<'_>, args: &CpArgs) -> Result<()> {
                 return Err(Error::msg("exactly one of the paths must have the form SERVICE:PATH"));
             }
         };
-    let mut targets = targets(deployed, service, args.index)?;
+    let mut targets = targets(deployed, is_selected)?;
+    if targets.is_empty() {
+        let replica = args.index.map(|index| format!(" #{index}")).unwrap_or_default();
+        return Err(Error::msg(format!("service {service:?} has no container{replica}")));
+    }
     if !is_upload {
         targets.truncate(1);
     }
@@ -79,11 +93,10 @@ pub async fn copy(deployed: &Deployed<'_>, args: &CpArgs) -> Result<()> {
     Ok(())
 }
 
-/// The replicas of a service, with an error for each one whose files cannot be reached.
+/// The selected containers, with an error for each one whose files cannot be reached.
 fn targets(
     deployed: &Deployed<'_>,
-    service: &str,
-    index: Option<u32>,
+    is_selected: impl Fn(&Container<'_>) -> bool,
 ) -> Result<Vec<Result<Target>>> {
     let target = |container: &Container<'_>| {
         let shown = container.name(&deployed.session.project);
@@ -97,18 +110,10 @@ fn targets(
         let is_running = state == State::Running;
         Ok(Target { pod: pod.clone(), container: container.service.container.clone(), is_running })
     };
-    let targets = deployed.tracker.read(|snapshot| {
-        let mut containers = snapshot.all_containers();
-        containers.retain(|container| {
-            container.service.name == service && index.is_none_or(|index| index == container.number)
-        });
-        Vec::from_iter(containers.iter().map(target))
-    })?;
-    if targets.is_empty() {
-        let replica = index.map(|index| format!(" #{index}")).unwrap_or_default();
-        return Err(Error::msg(format!("service {service:?} has no container{replica}")));
-    }
-    Ok(targets)
+    deployed.tracker.read(|snapshot| {
+        let containers = snapshot.containers_and_one_offs();
+        containers.iter().filter(|container| is_selected(container)).map(target).collect()
+    })
 }
 
 async fn copy_on_node(

@@ -178,18 +178,28 @@ async fn remove(
     args: &RmArgs,
     confirmed: Option<&[OwnedWorkload]>,
 ) -> Result<()> {
-    let Deployed { session, tracker, .. } = deployed;
     let mut removed = removable(deployed, args)?;
     removed.retain(|workload| confirmed.is_none_or(|confirmed| workload.is_among(confirmed)));
     if removed.is_empty() {
-        session.ctx.io.note("No stopped containers");
+        deployed.session.ctx.io.note("No stopped containers");
         return Ok(());
     }
+    remove_workloads(deployed, &removed, None, args.volumes).await
+}
+
+/// Removes workloads and one-off pods with their objects. Their anonymous volumes stay unless `deletes_volumes`.
+pub async fn remove_workloads(
+    deployed: &Deployed<'_>,
+    removed: &[OwnedWorkload],
+    grace_seconds: Option<u32>,
+    deletes_volumes: bool,
+) -> Result<()> {
+    let Deployed { session, tracker, .. } = deployed;
     let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
-    let claims = anonymous_volumes(&existing, &removed);
-    Lifecycle::new(session, tracker, None).discarding(&claims).remove_all(&removed).await?;
+    let claims = anonymous_volumes(&existing, removed);
+    Lifecycle::new(session, tracker, grace_seconds).discarding(&claims).remove_all(removed).await?;
     prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
-    if args.volumes {
+    if deletes_volumes {
         delete_volumes(session, tracker, claims).await.map(drop)
     } else {
         retire_volumes(session, tracker, claims).await
@@ -293,6 +303,9 @@ pub async fn delete_volumes<'a>(
 
 /// Deletes claims, and waits until they are gone.
 pub async fn delete_claims(session: &Session<'_>, claims: &[&Value]) -> Result<()> {
+    if claims.is_empty() {
+        return Ok(());
+    }
     session.delete_all(claims.iter().copied()).await?;
     let timed_out = |name: &str| {
         format!("failed to delete the claim {name}: a pod outside the project may use it")

@@ -8,24 +8,27 @@ use crate::release::Contents;
 use crate::session::Session;
 use crate::state::OwnedWorkload;
 use futures::future::{join_all, try_join_all};
-use rkube_api::extensions::images::is_shared_reference;
+use rkube_api::extensions::images::{is_shared_reference, qualified};
 use rkube_api::object::{containers, text};
 use rkube_cli::build::{
     self, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource,
 };
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
-use rkube_cli::images::{self, Audience, PullPolicy};
+use rkube_cli::images::{self, Audience, PullPolicy, inventory};
 use rkube_cli::scope::Scope;
 use rkube_cli::simulation::Simulation;
 use rkube_compose_planner::labels::ServiceRecord;
-use rkube_compose_planner::model::{self, Build, Service};
+use rkube_compose_planner::model::{self, Build, MountKind, Service};
 use rkube_compose_planner::{Image, Model};
 use rkube_dockerfile::Network;
 use rkube_dockerfile::protocol::ExtraHost;
 use rkube_wire::plan::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+
+/// The length of an image's whole ID.
+const ID_DIGITS: usize = 64;
 
 /// The images of some services.
 #[derive(Clone, Default)]
@@ -34,6 +37,8 @@ pub struct Obtained {
     pub by_service: BTreeMap<String, Image>,
     /// The services whose images nodes pull from a registry.
     pub pulled: BTreeSet<String>,
+    /// See [`Inputs::volume_images`](rkube_compose_planner::Inputs::volume_images).
+    pub of_volumes: BTreeMap<String, String>,
 }
 
 impl Obtained {
@@ -172,7 +177,40 @@ pub async fn obtain(
             obtained.pulled.insert(name.clone());
         }
     }
+    obtained.of_volumes = resolve_volume_images(session, model, services, live, flags).await?;
     Ok(obtained)
+}
+
+/// Finds or pulls the images that services mount, which the builds may just have changed.
+async fn resolve_volume_images(
+    session: &Session<'_>,
+    model: &Model,
+    services: &BTreeSet<String>,
+    live: &[OwnedWorkload],
+    flags: ImageFlags,
+) -> Result<BTreeMap<String, String>> {
+    let mounts = services.iter().flat_map(|name| &model.services[name].volumes);
+    let mounts = mounts.filter(|mount| mount.kind == MountKind::Image);
+    let names = BTreeSet::from_iter(mounts.filter_map(|mount| mount.source.as_deref()));
+    let mut references = BTreeMap::new();
+    if names.is_empty() {
+        return Ok(references);
+    }
+    let node = build::choose_node(session.images()).await?;
+    let in_use = Vec::from_iter(live.iter().flat_map(Contents::images_of));
+    for name in names {
+        let pinned = format!("{name}@");
+        let deployed = in_use.iter().find(|reference| reference.starts_with(&pinned));
+        let source = Source::Resolve(PullPolicy::Missing);
+        let image =
+            resolve(session, &node, name, deployed.map(String::as_str), source, flags).await?;
+        let Some(image) = image else { continue };
+        if image.shared && session.simulation.is_none() {
+            images::lend(session.images(), &[&image.digest], ensure_namespace(session)).await?;
+        }
+        references.insert(name.to_owned(), image.reference);
+    }
+    Ok(references)
 }
 
 /// Makes sure that the nodes can get the images with which workloads were recorded.
@@ -266,6 +304,11 @@ async fn resolve(
         Source::BuildUnless(policy) | Source::Resolve(policy) => Some(policy),
         Source::Build => None,
     };
+    let digits = name.strip_prefix("sha256:").unwrap_or(name);
+    let is_id = digits.len() == ID_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_id && let Some((_, image)) = inventory::lookup(session.images(), node, name).await? {
+        return Ok(Some(image));
+    }
     let may_reuse = matches!(policy, Some(PullPolicy::Missing | PullPolicy::Never));
     let mut image = name;
     let mut found = None;
@@ -444,7 +487,7 @@ fn build_options(checked: &Checked, name: &str, args: &BuildArgs) -> Result<Buil
     };
     let mut build_args =
         BTreeMap::from_iter(build.args.iter().filter_map(|(k, v)| Some((k.clone(), v.clone()?))));
-    build_args.extend(variables(&args.build_arg, "--build-arg")?);
+    build_args.extend(variables(&args.build_arg, "--build-arg", Some(&checked.project))?);
     Ok(BuildOptions {
         context: build.context.clone().into(),
         dockerfile: dockerfile(name, build),
@@ -518,7 +561,8 @@ pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Resul
     let model = &checked.model;
     let builders = model.services.iter().filter(|(_, service)| service.build.is_some());
     let buildable = BTreeSet::from_iter(builders.map(|(name, _)| model.image_name(name)));
-    let mut to_pull = BTreeSet::new();
+    // For each image, whether it is pulled only if it is missing.
+    let mut to_pull = BTreeMap::new();
     for name in &services {
         let service = &checked.model.services[name];
         let is_local = matches!(
@@ -530,19 +574,28 @@ pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Resul
             && !is_local
             && !is_ignored(image)
         {
-            to_pull.insert(image);
+            // As in Docker Compose, `missing` does not apply to the tag `latest`.
+            let is_pinned = !qualified(image).ends_with(":latest");
+            let only_if_missing =
+                is_pinned && service.pull_policy == Some(model::PullPolicy::Missing);
+            *to_pull.entry(image).or_insert(true) &= only_if_missing;
         } else if !args.quiet {
-            session.report("Service", name, "Skipped: no image to pull");
+            session.report("Service", name, "Skipped No image to be pulled");
         }
     }
     let node = build::choose_node(session.images()).await?;
-    let policy = if args.policy == "missing" { PullPolicy::Missing } else { PullPolicy::Always };
-    let results = join_all(
-        to_pull.iter().map(|image| pull_image(&session, &node, image, policy, args.quiet)),
-    )
-    .await;
+    let pulls = to_pull.iter().map(async |(image, only_if_missing)| {
+        let may_skip = *only_if_missing || args.policy == "missing";
+        if !may_skip || images::find(session.images(), &node, image).await?.is_none() {
+            pull_image(&session, &node, image, PullPolicy::Always, args.quiet).await?;
+        } else if !args.quiet {
+            session.report("Image", image, "Skipped Image is already present locally");
+        }
+        Ok(())
+    });
+    let results = join_all(pulls).await;
     let is_optional =
-        to_pull.iter().map(|image| buildable.contains(*image) || args.ignore_pull_failures);
+        to_pull.keys().map(|image| buildable.contains(*image) || args.ignore_pull_failures);
     summarize(ctx, results.into_iter().map(Result::err).zip(is_optional))
 }
 

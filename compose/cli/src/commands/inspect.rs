@@ -1,30 +1,26 @@
-//! `compose top`, `stats` and `images`.
+//! `compose top` and `images`.
 
-use crate::args::{ImagesArgs, ProjectFlags, StatsArgs};
+use crate::args::{ImagesArgs, ProjectFlags};
 use crate::file_sync::Route;
 use crate::project::{Deployed, Running};
+use crate::session::Session;
 use crate::state::Container;
 use futures::future::try_join_all;
 use http::Method;
-use rkube_api::object::{list, name, text};
-use rkube_api::quantity::Quantity;
+use rkube_api::object::text;
 use rkube_api::terminal::printable;
-use rkube_cli::build::size;
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
 use rkube_cli::printers::tabwriter::{TABLE, align};
 use rkube_wire::diagnostics::ContainerProcess;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
-use std::time::Duration;
 
-const STATS_INTERVAL: Duration = Duration::from_secs(2);
-const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+pub const PROCESS_COLUMNS: [&str; 5] = ["UID", "PID", "PPID", "TIME", "CMD"];
 /// The digits of an image's ID in a table.
 const ID_DIGITS: usize = 12;
 
-fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows = std::iter::once(header.map(String::from)).chain(rows);
     align(
         &rows.map(|row| row.map(|cell| printable(&cell)).join("\t") + "\n").collect::<String>(),
@@ -32,66 +28,34 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     )
 }
 
+pub async fn processes(
+    session: &Session<'_>,
+    container: &Running,
+) -> Result<Vec<ContainerProcess>> {
+    let route = Route::processes(container, &[]).scoped(session.ctx, &session.namespace).await?;
+    route.call(session.http, Method::GET, Vec::new()).await
+}
+
+/// The cells for [`PROCESS_COLUMNS`].
+pub fn process_row(process: &ContainerProcess) -> [String; 5] {
+    let ContainerProcess { uid, pid, parent, cpu_seconds: seconds, command } = process;
+    let time = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+    [uid.to_string(), pid.to_string(), parent.to_string(), time, command.clone()]
+}
+
 pub async fn top(ctx: &Context, flags: &ProjectFlags, names: &[String]) -> Result<()> {
     let deployed = Deployed::find(ctx, flags, names).await?;
     let running = deployed.running(names, None)?;
-    let lists = try_join_all(running.iter().map(async |container| {
-        let route =
-            Route::processes(container, &[]).scoped(ctx, &deployed.session.namespace).await?;
-        route.call::<Vec<ContainerProcess>>(deployed.session.http, Method::GET, Vec::new()).await
-    }));
+    let lists =
+        try_join_all(running.iter().map(|container| processes(&deployed.session, container)));
     let mut rows = Vec::new();
     for (container, processes) in running.iter().zip(lists.await?) {
-        for ContainerProcess { uid, pid, parent, cpu_seconds: seconds, command } in processes {
-            let time =
-                format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
-            let name = container.name.clone();
-            rows.push([name, uid.to_string(), pid.to_string(), parent.to_string(), time, command]);
+        for [uid, pid, parent, time, command] in processes.iter().map(process_row) {
+            rows.push([container.name.clone(), uid, pid, parent, time, command]);
         }
     }
     ctx.io.print(table(["NAME", "UID", "PID", "PPID", "TIME", "CMD"], rows.into_iter()));
     Ok(())
-}
-
-pub async fn stats(ctx: &Context, flags: &ProjectFlags, args: &StatsArgs) -> Result<()> {
-    let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
-    let path =
-        format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods", deployed.session.namespace);
-    loop {
-        let metrics = deployed.session.http.get(&path).await?;
-        let running = deployed.running(&args.services.names, None)?;
-        let rows = running.iter().map(|container| usage(container, &metrics));
-        if !args.no_stream && std::io::stdout().is_terminal() {
-            ctx.io.print_raw(CLEAR_SCREEN);
-        }
-        ctx.io.print(table(["NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %"], rows));
-        if args.no_stream {
-            return Ok(());
-        }
-        tokio::time::sleep(STATS_INTERVAL).await;
-    }
-}
-
-/// A row of `stats`. A container that has just started has no figures yet.
-fn usage(container: &Running, metrics: &Value) -> [String; 4] {
-    let quantity = |entries: &Value, pointer| {
-        let found =
-            list(entries).iter().find(|entry| entry["name"] == container.service.container)?;
-        Quantity::from_value(found.pointer(pointer)?).ok()
-    };
-    let pod = list(&metrics["items"]).iter().find(|pod| name(pod) == name(&container.pod));
-    let used = &pod.unwrap_or(&Value::Null)["containers"];
-    let cpu = quantity(used, "/usage/cpu").map(|cores| cores.as_milli() as f64 / 10.0);
-    let [memory, limit] = [
-        quantity(used, "/usage/memory"),
-        quantity(&container.pod["spec"]["containers"], "/resources/limits/memory"),
-    ]
-    .map(|amount| amount.map(|amount| amount.value().unsigned_abs()));
-    let share = memory.zip(limit).map(|(memory, limit)| memory as f64 * 100.0 / limit as f64);
-    let [cpu, share] =
-        [cpu, share].map(|part| part.map_or("-".into(), |part| format!("{part:.1}%")));
-    let [memory, limit] = [memory, limit].map(|bytes| bytes.map_or("-".into(), size));
-    [container.name.clone(), cpu, format!("{memory} / {limit}"), share]
 }
 
 pub async fn images(ctx: &Context, flags: &ProjectFlags, args: &ImagesArgs) -> Result<()> {

@@ -15,6 +15,7 @@ use jiff::tz::TimeZone;
 use rkube_api::extensions::docker::options_of_containers;
 use rkube_api::object::{name, number, uid};
 use rkube_api::terminal::printable;
+use rkube_cli::build::Progress;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::logs::{self, LongLines, Novelty, Position};
@@ -27,19 +28,40 @@ use tokio_util::sync::CancellationToken;
 const MAX_LINE_BYTES: usize = 1 << 20;
 /// The delay before the log of a running container is requested again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// The replicas of a workload for which a prefix is reserved.
+const MAX_ANNOUNCED_REPLICAS: usize = 100;
 /// ANSI colors of the prefixes.
 const COLORS: [u8; 5] = [36, 33, 32, 35, 34];
 
 pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Result<()> {
-    logs_of(&Deployed::find(ctx, flags, &args.services.names).await?, args).await
-}
-
-pub async fn logs_of(deployed: &Deployed<'_>, args: &LogsArgs) -> Result<()> {
-    let ctx = deployed.session.ctx;
     let names = &args.services.names;
+    let deployed = Deployed::find(ctx, flags, names).await?;
     if args.index.is_some() && names.len() != 1 {
         return Err(Error::msg("--index requires exactly one service"));
     }
+    let workloads = deployed.select(names);
+    if let Some(index) = args.index
+        && !workloads.iter().any(|workload| workload.numbers().contains(&index))
+    {
+        return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
+    }
+    let services = services_of(&workloads, names);
+    let is_selected = |container: &Container<'_>| {
+        !container.workload.is_one_off()
+            && services.contains(&container.service.name)
+            && args.index.is_none_or(|index| index == container.number)
+    };
+    logs_of(&deployed, args, is_selected).await
+}
+
+/// Prints the logs of some containers of the services that `args` names.
+pub async fn logs_of(
+    deployed: &Deployed<'_>,
+    args: &LogsArgs,
+    is_selected: impl Fn(&Container<'_>) -> bool,
+) -> Result<()> {
+    let ctx = deployed.session.ctx;
+    let names = &args.services.names;
     let start = parse_tail(&args.log.tail)?;
     let time =
         |text: &Option<String>| text.as_deref().map(|text| parse_time(text, ctx.now())).transpose();
@@ -47,21 +69,12 @@ pub async fn logs_of(deployed: &Deployed<'_>, args: &LogsArgs) -> Result<()> {
     let until = time(&args.log.until)?;
     let workloads = deployed.select(names);
     let services = services_of(&workloads, names);
-    if let Some(index) = args.index
-        && !workloads.iter().any(|workload| workload.numbers().contains(&index))
-    {
-        return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
-    }
     let mut printer = Printer {
         since,
         until,
         ..Printer::new(&deployed.session, args.prefix, args.log.timestamps)
     };
     printer.align(&workloads, &services);
-    let is_selected = |container: &Container<'_>| {
-        services.contains(&container.service.name)
-            && args.index.is_none_or(|index| index == container.number)
-    };
     let tracker = &deployed.tracker;
     let start_of = |container: &Container<'_>| is_selected(container).then_some(start);
     let sources =
@@ -98,10 +111,8 @@ pub async fn logs_of(deployed: &Deployed<'_>, args: &LogsArgs) -> Result<()> {
     let finished = CancellationToken::new();
     let all_exited = async {
         let is_over = |snapshot: &Snapshot<'_>| {
-            snapshot
-                .workloads
-                .iter()
-                .all(|workload| !workload.runs_any(&services) || snapshot.has_exited(workload))
+            let containers = snapshot.containers_and_one_offs();
+            containers.iter().filter(|container| is_selected(container)).all(Container::is_idle)
         };
         loop {
             tracker.wait_for(is_over).await?;
@@ -143,7 +154,7 @@ fn parse_tail(text: &str) -> Result<Start> {
 }
 
 /// Parses an age, an RFC 3339 time, a local date or time, or seconds since 1970.
-fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
+pub fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
     // "0" is also a valid duration, but stands for the start of 1970.
     if text != "0"
         && let Some(age) = rkube_cli::duration::parse(text)
@@ -163,6 +174,7 @@ struct Source {
     /// The pod's UID and the container's name in the pod.
     key: (String, String),
     pod: String,
+    workload: String,
     label: String,
     color: u8,
     start: Start,
@@ -199,12 +211,18 @@ impl<'a> Printer<'a> {
             for service in
                 workload.record.services.iter().filter(|service| services.contains(&service.name))
             {
-                self.label(&workload.container_name(
-                    &self.session.project,
-                    service,
-                    *workload.numbers().end(),
-                ));
+                for number in workload.numbers().take(MAX_ANNOUNCED_REPLICAS) {
+                    self.label(&workload.container_name(&self.session.project, service, number));
+                }
             }
+        }
+    }
+
+    /// Names the containers whose prefixes it has aligned.
+    pub fn announce(&self) {
+        let labels = self.labels.borrow();
+        if !labels.is_empty() && self.session.flags.progress != Progress::Quiet {
+            self.session.ctx.io.line(format!("Attaching to {}", labels.join(", ")));
         }
     }
 
@@ -244,9 +262,20 @@ impl<'a> Printer<'a> {
             let pod = name(pod).to_owned();
             let restarts = container.attempt();
             let position = self.printed.get(&key).copied();
-            Some(Source { key, pod, label, color, start, restarts, position, discards_log })
+            let workload = container.workload.name().to_owned();
+            Some(Source {
+                key,
+                pod,
+                workload,
+                label,
+                color,
+                start,
+                restarts,
+                position,
+                discards_log,
+            })
         };
-        snapshot.all_containers().iter().filter_map(source).collect()
+        snapshot.containers_and_one_offs().iter().filter_map(source).collect()
     }
 
     /// Follows the containers for which `start` returns a position, including those of later pods. After `finished` is
@@ -286,6 +315,8 @@ impl<'a> Printer<'a> {
         finished: &CancellationToken,
     ) -> Result<()> {
         let (pod, container) = source.key.clone();
+        let workload = source.workload.clone();
+        let tracker = tracker.workload(&workload);
         let mut reported = None;
         loop {
             match self.print_attempts(&mut source, true).await {

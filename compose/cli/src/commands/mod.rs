@@ -12,5 +12,6 @@ pub mod logs;
 pub mod ps;
 pub mod releases;
 pub mod run;
+pub mod stats;
 pub mod up;
 pub mod watch;

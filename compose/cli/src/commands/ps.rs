@@ -1,12 +1,14 @@
 //! `compose ps` and `ls`.
 
 use crate::args::{LsArgs, ProjectFlags, PsArgs};
+use crate::docker::Known;
+use crate::names::short_id;
 use crate::ports::Forwarded;
 use crate::project::Deployed;
 use crate::schedule;
 use crate::session::label;
 use crate::state::{Container, Snapshot, State};
-use crate::table::Columns;
+use crate::table::{Columns, joined};
 use jiff::Timestamp;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, list, name, text};
@@ -15,10 +17,11 @@ use rkube_cli::client::escape;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::printers::tabwriter::{TABLE, align};
-use rkube_compose_planner::labels;
+use rkube_compose_planner::{PublishedPort, labels};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 const COLUMNS: Columns = Columns {
     titles: &[("RunningFor", "CREATED")],
@@ -27,14 +30,14 @@ const COLUMNS: Columns = Columns {
 };
 const MAX_COMMAND_CHARS: usize = 20;
 
-/// A container, with the fields of Docker Compose's JSON format.
+/// A container, with the fields of Docker Compose's JSON format, its node and its pod.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Row {
-    /// The name of the pod.
     #[serde(rename = "ID")]
     id: String,
     name: String,
+    names: String,
     image: String,
     command: String,
     project: String,
@@ -47,7 +50,10 @@ struct Row {
     exit_code: i64,
     ports: String,
     publishers: Vec<Value>,
+    labels: String,
+    label: BTreeMap<String, String>,
     node: String,
+    pod: String,
 }
 
 pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()> {
@@ -56,10 +62,8 @@ pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()
     let forwarded = Forwarded::read(&deployed.session).await?;
     let states = Vec::from_iter(args.status.iter().chain(&args.filter));
     let mut rows = deployed.tracker.read(|snapshot| {
-        let mut containers = snapshot.all_containers();
-        if args.all {
-            containers.extend(snapshot.one_offs.iter().flat_map(|pod| snapshot.containers(pod)));
-        }
+        let mut containers =
+            if args.all { snapshot.containers_and_one_offs() } else { snapshot.all_containers() };
         containers.retain(|container| names.is_empty() || names.contains(&container.service.name));
         if !states.is_empty() {
             containers.retain(|container| {
@@ -69,18 +73,20 @@ pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()
             containers.retain(|container| !container.is_idle());
         }
         let project = &deployed.session.project;
-        Vec::from_iter(
-            containers
-                .iter()
-                .map(|c| row(snapshot, c, project, &forwarded, args.no_trunc, ctx.now())),
-        )
-    })?;
+        let is_complete = args.no_trunc || args.quiet;
+        let rows = containers
+            .iter()
+            .map(|c| row(snapshot, c, project, &forwarded, is_complete, ctx.now()));
+        rows.collect::<Result<Vec<_>>>()
+    })??;
     rows.sort_by(|a, b| a.name.cmp(&b.name));
-    if args.quiet || args.services {
-        let words = rows.iter().map(|row| if args.quiet { &row.id } else { &row.service });
-        for word in BTreeSet::from_iter(words.filter(|word| !word.is_empty())) {
-            ctx.io.line(printable(word));
-        }
+    if args.quiet {
+        rows.iter().for_each(|row| ctx.io.line(&row.id));
+        return Ok(());
+    }
+    if args.services {
+        let services = BTreeSet::from_iter(rows.iter().map(|row| &row.service));
+        services.into_iter().for_each(|service| ctx.io.line(printable(service)));
         return Ok(());
     }
     ctx.io.print(COLUMNS.render(&rows, &args.format)?);
@@ -94,15 +100,18 @@ fn row(
     forwarded: &Forwarded,
     is_complete: bool,
     now: Timestamp,
-) -> Row {
+) -> Result<Row> {
+    let known = Known::new(container)?;
+    let labels = known.labels();
     let pod = container.pod.unwrap_or(&Value::Null);
     let state = container.state();
     let ports = forwarded.of_container(snapshot, container);
     let exit_code = if state == State::Running { 0 } else { container.exit_code().unwrap_or(0) };
     let created =
         &container.pod.unwrap_or(container.workload.value())["metadata"]["creationTimestamp"];
-    Row {
-        id: name(pod).into(),
+    Ok(Row {
+        id: if is_complete { &known.id } else { short_id(&known.id) }.into(),
+        names: printable(&container.name(project)),
         name: printable(&container.name(project)),
         image: printable(container.image()),
         command: quoted_command(container, is_complete),
@@ -115,11 +124,28 @@ fn row(
         health: container.health(now).unwrap_or_default(),
         exit_code,
         ports: forwarded.describe(snapshot, container),
-        publishers: Vec::from_iter(ports.iter().map(|(at, port)| {
-            json!({"URL": at.ip(), "PublishedPort": at.port(), "TargetPort": port.target, "Protocol": port.protocol})
-        })),
+        publishers: publishers(container, &ports),
+        labels: printable(&joined(&labels)),
+        label: labels,
         node: container.node().into(),
-    }
+        pod: name(pod).into(),
+    })
+}
+
+/// The field `Publishers`: the ports that are only exposed, and the `published` ones.
+fn publishers(container: &Container<'_>, published: &[(SocketAddr, &PublishedPort)]) -> Vec<Value> {
+    let entry = |url: String, at: u16, target: &Value, protocol: &str| json!({"URL": url, "PublishedPort": at, "TargetPort": target, "Protocol": protocol.to_lowercase()});
+    let is_published = |declared: &&Value| {
+        published.iter().any(|(_, port)| declared["containerPort"] == port.target)
+    };
+    let declared = if container.is_idle() { &[] } else { list(&container.spec()["ports"]) };
+    let exposed = declared.iter().filter(|declared| !is_published(declared));
+    let exposed = exposed
+        .map(|port| entry(String::new(), 0, &port["containerPort"], text(&port["protocol"])));
+    let published = published.iter().map(|(at, port)| {
+        entry(at.ip().to_string(), at.port(), &json!(port.target), port.protocol.as_str())
+    });
+    exposed.chain(published).collect()
 }
 
 /// The column COMMAND.
@@ -248,7 +274,11 @@ pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
     let mut rows = Vec::new();
     for ((project, namespace), objects) in projects {
         let mut counts = BTreeMap::<&str, usize>::new();
-        for container in Snapshot::new(objects).map_err(Error::msg)?.all_containers() {
+        let snapshot = Snapshot::new(objects).map_err(Error::msg)?;
+        let recorded =
+            snapshot.workloads.iter().find_map(|workload| workload.record.project.as_deref());
+        let project = recorded.map_or(project, printable);
+        for container in snapshot.all_containers() {
             *counts.entry(container.state().as_str()).or_default() += 1;
         }
         counts.retain(|state, _| args.all || *state != "exited");

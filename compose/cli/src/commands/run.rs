@@ -26,6 +26,7 @@ use rkube_compose_planner::OneOff;
 use rkube_compose_planner::model::{MountKind, Service};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// The digits that make the name of a one-off pod unique.
 const ID_DIGITS: usize = 8;
@@ -115,34 +116,40 @@ fn one_off(checked: &Checked, args: &RunArgs, streams: &Streams) -> Result<OneOf
         })
     };
 
+    let service = &checked.model.services[process.service()];
+    let from_files =
+        parsed.environment.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let mut environment = BTreeMap::from_iter(from_files);
+    environment.extend(variables(&process.env, "--env", Some(&checked.project))?);
     Ok(OneOff {
         service: process.service().into(),
         id: args.name.clone().unwrap_or_else(|| random_id()[..ID_DIGITS].into()),
         is_named: args.name.is_some(),
         entrypoint: args.entrypoint.as_ref().map(|_| parsed.entrypoint.unwrap_or_default()),
         command: Some(process.command().to_vec()).filter(|command| !command.is_empty()),
-        environment: variables(&process.env, "--env")?,
+        environment,
         labels: args.label.iter().map(label).collect::<Result<_>>()?,
         user: process.container_user.clone(),
         working_dir: process.workdir.clone(),
         cap_add: args.cap_add.clone(),
         cap_drop: args.cap_drop.clone(),
         volumes: parsed.volumes,
-        tty: streams.tty,
-        stdin: streams.stdin,
+        tty: if process.detach { service.tty && !process.no_tty } else { streams.tty },
+        stdin: process.interactive != Some(false),
+        is_detached: process.detach,
         service_ports: args.service_ports,
         ports: parsed.ports,
     })
 }
 
-/// Parses `--entrypoint`, `--publish` and `--volume` with the loader, because they have the short syntax of a file.
+/// Parses `--entrypoint`, `--env-from-file`, `--publish` and `--volume` with the loader, because they have the short syntax of a file.
 fn parse_like_a_file(args: &RunArgs) -> Result<Service> {
     let sources = args.volume.iter().filter_map(|mount| Some(mount.split_once(':')?.0));
     let volumes =
         sources.filter(|source| !source.starts_with('.') && !source.contains(['/', '\\', '~']));
     let file = json!({
         "name": "run",
-        "services": {"run": {"image": "run", "entrypoint": args.entrypoint, "ports": args.publish, "volumes": args.volume}},
+        "services": {"run": {"image": "run", "entrypoint": args.entrypoint, "ports": args.publish, "env_file": args.env_from_file, "volumes": args.volume}},
         "volumes": serde_json::Map::from_iter(volumes.map(|name| (name.to_owned(), Value::Null))),
     });
     let project = project::load_document(&file, &project::working_directory()?)?;

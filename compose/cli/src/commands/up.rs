@@ -181,6 +181,13 @@ fn attached_services(checked: &Checked, request: &Request, args: &UpArgs) -> BTr
     services
 }
 
+/// The services with which an attached `up` ends, and which it then stops. As in Docker, their dependencies keep running.
+fn own_services(checked: &Checked, args: &UpArgs) -> BTreeSet<String> {
+    let mut services = checked.select(&args.services.names, false);
+    services.extend(args.exit_code_from.clone());
+    services
+}
+
 /// Why an attached `up` ends.
 enum Ending {
     AllExited,
@@ -250,6 +257,7 @@ async fn attached(
     };
     let mut printer = Printer::new(session, args.prefix, args.timestamps);
     printer.align(&rollout.work.planned.workloads, &services);
+    printer.announce();
     let finished = CancellationToken::new();
     let control = async {
         let running = async {
@@ -277,7 +285,7 @@ async fn attached(
             ending = running => ending?,
             () = session.interrupted() => Ending::Interrupted,
         };
-        let code = finish(session, request, args, ending).await?;
+        let code = finish(session, &own_services(checked, args), args, ending).await?;
         finished.cancel();
         Ok::<_, Error>(code)
     };
@@ -297,6 +305,8 @@ async fn until_end(
     args: &UpArgs,
     earlier: &Earlier,
 ) -> Result<Ending> {
+    let mut watched = own_services(checked, args);
+    watched.extend(attached_services(checked, request, args));
     let on_failure = args.abort_on_container_failure;
     let on_exit = !on_failure && (args.abort_on_container_exit || args.exit_code_from.is_some());
     // A service that others wait for to complete is expected to exit.
@@ -307,7 +317,7 @@ async fn until_end(
     let awaited = BTreeSet::from_iter(awaited.map(|(name, _)| name));
     let aborting = |container: &Container<'_>| {
         let name = &container.service.name;
-        if !request.services.contains(name) {
+        if !watched.contains(name) {
             return None;
         }
         // The exit code of a container that has been running since before the command is that of a previous run.
@@ -322,7 +332,7 @@ async fn until_end(
     };
     let is_over = |snapshot: &Snapshot<'_>| {
         let mut workloads =
-            snapshot.workloads.iter().filter(|workload| workload.runs_any(&request.services));
+            snapshot.workloads.iter().filter(|workload| workload.runs_any(&watched));
         !args.watch && workloads.all(|workload| snapshot.has_exited(workload))
     };
     loop {
@@ -351,14 +361,14 @@ async fn until_end(
 /// Stops the services, and returns the exit code of `up`.
 async fn finish(
     session: &Session<'_>,
-    request: &Request,
+    services: &BTreeSet<String>,
     args: &UpArgs,
     ending: Ending,
 ) -> Result<i64> {
     // A new list includes a workload whose creation was interrupted.
     let tracker = Tracker::start(session).await?;
     let mut workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
-    workloads.retain(|workload| workload.runs_any(&request.services));
+    workloads.retain(|workload| workload.runs_any(services));
     let code = match ending {
         Ending::AllExited => {
             for workload in &workloads {
@@ -367,12 +377,12 @@ async fn finish(
             0
         }
         Ending::Aborted(code) => {
-            stop(session, &tracker, request.timeout, &workloads).await?;
+            stop(session, &tracker, args.timeout.seconds, &workloads).await?;
             code
         }
         Ending::Interrupted => {
             session.ctx.io.note("Gracefully stopping... (press Ctrl+C again to force)");
-            stop(session, &tracker, request.timeout, &workloads).await?;
+            stop(session, &tracker, args.timeout.seconds, &workloads).await?;
             return Ok(INTERRUPTED.into());
         }
     };

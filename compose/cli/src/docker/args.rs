@@ -1,9 +1,9 @@
 //! The command line of `docker`, with Docker's flags. Those of `run` are in [`super::flags`].
 
-use super::filters::ListFlags;
+use super::filters::{ListFlags, PruneFlags};
 use super::flags::RunFlags;
-use crate::args::LogFlags;
-use clap::{Args, Subcommand};
+use crate::args::{LogFlags, StatsFlags};
+use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
@@ -11,7 +11,10 @@ pub enum DockerVerb {
     /// Create and start a container
     #[command(disable_help_flag = true)]
     Run(RunArgs),
-    /// List containers
+    /// Create a container without starting it, with the flags of `run`
+    #[command(disable_help_flag = true)]
+    Create(RunArgs),
+    /// List the containers of `run` and of Compose projects
     Ps(PsArgs),
     /// Print the output of a container
     Logs(LogsArgs),
@@ -21,6 +24,16 @@ pub enum DockerVerb {
     Cp(CpArgs),
     /// Start stopped containers
     Start(StartArgs),
+    /// Connect to the streams of a running container
+    Attach(AttachArgs),
+    /// Wait until containers have stopped, and print their exit codes
+    Wait(Selection),
+    /// List the processes of a container
+    Top(TopArgs),
+    /// Print the CPU and memory usage of containers
+    Stats(StatsArgs),
+    /// List the published ports of a container
+    Port(PortArgs),
     /// Stop containers
     Stop(StopArgs),
     /// Restart containers
@@ -30,7 +43,10 @@ pub enum DockerVerb {
     /// Remove containers
     Rm(RmArgs),
     /// Print the details of containers, images, networks or volumes
-    Inspect(InspectArgs),
+    Inspect(InspectAnyArgs),
+    /// Manage containers; the commands above work below it too
+    #[command(subcommand)]
+    Container(ContainerVerb),
     /// Print a Compose file that takes over the containers, with their data
     ToCompose,
     /// List images
@@ -39,9 +55,9 @@ pub enum DockerVerb {
     #[command(subcommand)]
     Image(ImageVerb),
     /// Download an image from its registry
-    Pull(TransferArgs),
+    Pull(PullArgs),
     /// Upload a built or tagged image to its registry
-    Push(TransferArgs),
+    Push(PushArgs),
     /// Load images from an archive
     Load(LoadArgs),
     /// Write images to an archive
@@ -63,15 +79,33 @@ pub enum DockerVerb {
     /// Show and free the disk space of the nodes
     #[command(subcommand)]
     System(SystemVerb),
+    /// Print a summary of the cluster
+    Info(FormatFlag),
+    /// Print the versions of rkubectl and of the cluster
+    Version(FormatFlag),
     /// Print the version of rkubectl
-    #[command(long_flag = "version")]
-    Version,
+    #[command(long_flag = "version", hide = true)]
+    ClientVersion,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum ContainerVerb {
+    /// Remove the stopped containers of `run`, but none of a Compose project
+    Prune(PruneFlags),
 }
 
 #[derive(Subcommand, Debug)]
 pub enum ImageVerb {
     /// Print the details of images
     Inspect(InspectArgs),
+    /// Remove the unused builds without a name, but none of a recorded release
+    Prune {
+        /// Also remove those with a name
+        #[arg(long, short = 'a')]
+        all: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
+    },
 }
 
 #[derive(Subcommand, Debug)]
@@ -102,6 +136,14 @@ pub enum VolumeVerb {
     Ls(ListFlags),
     /// Print the details of volumes
     Inspect(InspectArgs),
+    /// Delete the unused anonymous volumes of `run`, but none of a Compose project
+    Prune {
+        /// Also delete the named ones
+        #[arg(long, short = 'a')]
+        all: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
+    },
     /// Delete volumes with their data
     #[command(alias = "remove")]
     Rm(RemoveArgs),
@@ -116,6 +158,8 @@ pub enum NetworkVerb {
     Ls(ListFlags),
     /// Print the details of networks
     Inspect(InspectArgs),
+    /// Remove the unused networks of `network create`
+    Prune(PruneFlags),
     /// Remove networks
     #[command(alias = "remove")]
     Rm(RemoveArgs),
@@ -159,6 +203,9 @@ pub struct PsArgs {
     /// List only the newest container, in any state
     #[arg(long, short = 'l')]
     pub latest: bool,
+    /// Ignored with a warning: `system df --verbose` has the sizes
+    #[arg(long, short = 's', hide = true)]
+    pub size: bool,
     #[command(flatten)]
     pub list: ListFlags,
 }
@@ -179,6 +226,12 @@ pub struct ExecArgs {
     /// Environment variable; without a value, that of the local environment; may be repeated
     #[arg(long, short = 'e', value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
+    /// File of variables; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<String>,
+    /// Ignored with a warning: the command has the container's privileges
+    #[arg(long, hide = true)]
+    pub privileged: bool,
     /// Pass stdin to the command
     #[arg(long, short = 'i')]
     pub interactive: bool,
@@ -256,6 +309,9 @@ pub struct StopArgs {
     /// Time in seconds that containers get to stop; by default their --stop-timeout
     #[arg(long, short = 't', alias = "time", value_name = "SECONDS")]
     pub timeout: Option<u32>,
+    /// Name or number of the signal; by default the container's --stop-signal
+    #[arg(long, short = 's')]
+    pub signal: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -290,6 +346,80 @@ pub struct InspectArgs {
 }
 
 #[derive(Args, Debug)]
+pub struct InspectAnyArgs {
+    #[command(flatten)]
+    pub objects: InspectArgs,
+    /// Only kind of object to find
+    #[arg(long = "type", value_enum, value_name = "TYPE")]
+    pub only: Option<Type>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
+pub enum Type {
+    Container,
+    Image,
+    Network,
+    Volume,
+}
+
+impl Type {
+    pub fn noun(self) -> &'static str {
+        match self {
+            Type::Container => "container",
+            Type::Image => "image",
+            Type::Network => "network",
+            Type::Volume => "volume",
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct FormatFlag {
+    /// Go template, or json
+    #[arg(long, short = 'f')]
+    pub format: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct AttachArgs {
+    /// Name or ID of the container
+    pub container: String,
+    /// Do not pass stdin to the container
+    #[arg(long)]
+    pub no_stdin: bool,
+    /// Whether Ctrl-C stops a container of `run`; that of a project always keeps running
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub sig_proxy: Option<bool>,
+}
+
+#[derive(Args, Debug)]
+pub struct TopArgs {
+    /// Name or ID of the container
+    pub container: String,
+    /// Ignored with a warning: the columns are fixed
+    #[arg(hide = true, allow_hyphen_values = true)]
+    pub ps_options: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct StatsArgs {
+    /// Names or IDs of the containers; by default all that run
+    #[arg(value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+    #[command(flatten)]
+    pub flags: StatsFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct PortArgs {
+    /// Name or ID of the container
+    pub container: String,
+    /// Port of the container
+    #[arg(value_name = "PORT[/PROTOCOL]")]
+    pub port: Option<String>,
+}
+
+#[derive(Args, Debug)]
 pub struct RemoveArgs {
     /// Names or IDs
     #[arg(value_name = "NAME", required = true)]
@@ -306,6 +436,9 @@ pub struct ImagesArgs {
     pub repository: Option<String>,
     #[command(flatten)]
     pub list: ListFlags,
+    /// Also show the digests
+    #[arg(long)]
+    pub digests: bool,
     /// Accepted for compatibility with Docker: there are no intermediate images
     #[arg(long, short = 'a', hide = true)]
     all: bool,
@@ -319,6 +452,24 @@ pub struct TransferArgs {
     /// Print only the image's full name
     #[arg(long, short = 'q')]
     pub quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct PullArgs {
+    #[command(flatten)]
+    pub transfer: TransferArgs,
+    /// Platform that the image must have; a node pulls only its own
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct PushArgs {
+    #[command(flatten)]
+    pub transfer: TransferArgs,
+    /// Upload every tag of the repository
+    #[arg(long, short = 'a')]
+    pub all_tags: bool,
 }
 
 #[derive(Args, Debug)]

@@ -49,6 +49,9 @@ impl Definition {
     /// `None` for a workload that a Compose file defines.
     pub fn of(workload: &OwnedWorkload) -> Result<Option<Self>> {
         let Some(stored) = find_annotation(workload.value(), DEFINITION) else { return Ok(None) };
+        if workload.project() != PROJECT {
+            return Ok(None);
+        }
         let failed = |cause: String| {
             let shown = rkube_why::object::shown(workload.value());
             Error::msg(format!("failed to read the annotation {DEFINITION} of {shown}: {cause}"))
@@ -62,6 +65,11 @@ impl Definition {
             Definition::deserialize(value).map_err(|error| failed(error.to_string()))?;
         let is_current = config_hash(workload.value()) == Some(&definition.config_hash);
         Ok(is_current.then_some(definition))
+    }
+
+    /// Whether the stored text of a workload's definition contains `text`.
+    pub fn mentions(workload: &OwnedWorkload, text: &str) -> bool {
+        find_annotation(workload.value(), DEFINITION).is_some_and(|stored| stored.contains(text))
     }
 
     pub fn write_to(mut self, workload: &mut OwnedWorkload) {
@@ -126,7 +134,10 @@ pub fn empty_document() -> Value {
 }
 
 /// The variables of a planned container, which are all in one Secret.
-async fn environment(session: &Session<'_>, container: &Value) -> Result<BTreeMap<String, String>> {
+pub async fn environment(
+    session: &Session<'_>,
+    container: &Value,
+) -> Result<BTreeMap<String, String>> {
     let mut keyed = Vec::from_iter(list(&container["env"]));
     keyed.retain(|entry| entry["valueFrom"]["secretKeyRef"].is_object());
     let reference = match keyed.first() {

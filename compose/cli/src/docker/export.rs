@@ -1,16 +1,17 @@
 //! `docker to-compose`. The file describes the project that the containers already belong to, so `up` finds their
 //! workloads and claims under the names that it plans.
 
-use super::containers::{Containers, Known};
+use super::containers::Containers;
 use super::definition::empty_document;
-use super::guests::Guests;
 use super::host::{Host, PROJECT};
+use super::known::Known;
+use super::lookup::index;
 use super::translate::Directories;
 use crate::commands::config::project_yaml;
 use crate::session::label;
 use crate::state::pod_of;
 use crate::volume_names;
-use rkube_api::object::{claims_of, name};
+use rkube_api::object::{claims_of, name, namespace};
 use rkube_api::terminal::printable;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::labels;
@@ -24,26 +25,32 @@ pub async fn export(host: &Host) -> Result<()> {
     let containers = Containers::current(host).await?;
     let session = &containers.deployed.session;
     let io = &host.ctx.io;
-    let (temporary, lasting): (Vec<&Known>, Vec<&Known>) =
-        containers.known.iter().partition(|known| known.definition.is_temporary);
+    let (temporary, lasting): (Vec<&Known>, Vec<&Known>) = containers
+        .known
+        .iter()
+        .filter(|known| known.definition.is_some())
+        .partition(|known| known.is_temporary());
     if lasting.is_empty() {
         return Err(Error::msg("there is no container of `docker run` without --rm"));
     }
     for known in temporary {
-        io.warn(&format!("{} is omitted, because it runs with --rm", known.name()));
+        io.warn(&format!("{} is omitted, because it runs with --rm", known.name));
     }
-    for name in Guests::read(host).await?.names() {
-        io.warn(&format!(
-            "{} is omitted, because it runs in the namespace of its volume",
-            printable(name)
-        ));
+    for workload in index(host, &[]).await? {
+        if workload.project() == PROJECT && namespace(workload.value()) != host.namespace() {
+            io.warn(&format!(
+                "{} is omitted, because it runs in the namespace of its volume or its network",
+                printable(&workload.owner().name)
+            ));
+        }
     }
     let mut document = empty_document();
     for known in &lasting {
+        let Some(definition) = &known.definition else { continue };
         let fragment =
-            known.definition.compose.clone().with_environment(session, &known.workload).await?;
+            definition.compose.clone().with_environment(session, &known.workload).await?;
         let profile = if containers.is_active(known)? { None } else { Some(STOPPED_PROFILE) };
-        fragment.add_to(&mut document, known.name(), profile);
+        fragment.add_to(&mut document, &known.name, profile);
     }
 
     // The project's own namespace needs no flag.

@@ -1,8 +1,10 @@
 //! `--filter`, and the output of the commands that list.
 
+use crate::commands::logs::parse_time;
 use crate::names::short_id;
 use crate::table::Columns;
 use clap::Args;
+use jiff::Timestamp;
 use regex::Regex;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
@@ -111,7 +113,66 @@ impl ListFlags {
     }
 }
 
-/// Labels as a table shows them.
-pub fn joined(labels: &BTreeMap<String, String>) -> String {
-    Vec::from_iter(labels.iter().map(|(name, value)| format!("{name}={value}"))).join(",")
+/// A condition of the commands that prune.
+#[derive(Clone, Debug)]
+enum PruneFilter {
+    Until(Timestamp),
+    Label(Filter),
+    WithoutLabel(Filter),
+}
+
+impl PruneFilter {
+    fn parse(text: &str) -> Result<Self, String> {
+        let filter = Filter::parse(text)?;
+        match filter.key.as_str() {
+            "until" => parse_time(&filter.value, Timestamp::now())
+                .map(Self::Until)
+                .map_err(|error| error.unprefixed()),
+            "label" => Ok(Self::Label(filter)),
+            "label!" => Ok(Self::WithoutLabel(filter)),
+            _ => Err("expected until=TIME, label=LABEL or label!=LABEL".into()),
+        }
+    }
+}
+
+/// The flags of the commands that prune.
+#[derive(Args, Debug)]
+pub struct PruneFlags {
+    /// Do not prompt for confirmation
+    #[arg(long, short = 'f')]
+    force: bool,
+    /// Condition for a removal: until=TIME, label=LABEL or label!=LABEL; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = PruneFilter::parse)]
+    filter: Vec<PruneFilter>,
+}
+
+impl PruneFlags {
+    /// Asks whether the command may remove `what`, unless it is forced.
+    pub fn confirm(&self, ctx: &Context, what: &str) -> Result<()> {
+        confirm_prune(ctx, self.force, &format!("This removes {what}."))
+    }
+
+    pub fn selects(&self, labels: &BTreeMap<String, String>, created: Option<Timestamp>) -> bool {
+        self.filter.iter().all(|filter| match filter {
+            PruneFilter::Until(until) => created.is_some_and(|created| created < *until),
+            PruneFilter::Label(filter) => filter.matches_labels(labels),
+            PruneFilter::WithoutLabel(filter) => !filter.matches_labels(labels),
+        })
+    }
+
+    pub fn has_label_filter(&self) -> bool {
+        self.filter.iter().any(|filter| !matches!(filter, PruneFilter::Until(_)))
+    }
+}
+
+pub fn confirm_prune(ctx: &Context, is_forced: bool, consequence: &str) -> Result<()> {
+    if is_forced {
+        return Ok(());
+    }
+    ctx.io.line(consequence);
+    if ctx.io.confirm()? {
+        Ok(())
+    } else {
+        Err(Error::msg("nothing was removed; confirm, or pass --force"))
+    }
 }

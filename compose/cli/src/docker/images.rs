@@ -1,20 +1,21 @@
 //! The commands for images, and the image of `docker run`.
 
-use super::args::{ImagesArgs, InspectArgs, RemoveArgs, TagArgs, TransferArgs};
-use super::containers::Containers;
-use super::filters::Filter;
+use super::args::{ImagesArgs, InspectArgs, PullArgs, PushArgs, RemoveArgs, TagArgs, TransferArgs};
+use super::filters::{Filter, PruneFlags};
 use super::host::Host;
 use super::output::{docker_time, print_documents};
+use super::survey::Survey;
 use crate::commands::ps::age;
 use crate::table::{Columns, DOCKER_LAYOUT};
 use regex::Regex;
-use rkube_api::extensions::images::{qualified, repository};
+use rkube_api::extensions::images::{digest_of, qualified, repository};
 use rkube_api::object::{fields, text};
+use rkube_api::terminal::printable;
 use rkube_cli::build::{self, choose_node, size};
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::images::inventory::{self, Named, no_such_image};
-use rkube_cli::images::{self, Audience, Image, PullPolicy};
+use rkube_cli::images::{self, Audience, Image, PullPolicy, UnusedBuild};
 use rkube_cli::scope::Scope;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -25,6 +26,9 @@ const COLUMNS: Columns = Columns {
     titles: &[("ID", "IMAGE ID"), ("CreatedSince", "CREATED"), ("CreatedAt", "CREATED AT")],
     layout: DOCKER_LAYOUT,
 };
+
+const WITH_DIGESTS: &str =
+    "table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -102,11 +106,19 @@ fn report_default_tag(ctx: &Context, args: &TransferArgs) {
     }
 }
 
-pub async fn pull(ctx: &Context, args: &TransferArgs) -> Result<()> {
+pub async fn pull(ctx: &Context, PullArgs { transfer: args, platform }: &PullArgs) -> Result<()> {
     report_default_tag(ctx, args);
     let node = choose_node(ctx).await?;
     let before = images::find(ctx, &node, &args.image).await?;
-    let (_, report) = download(ctx, &node, &args.image, before).await?;
+    let (image, report) = download(ctx, &node, &args.image, before).await?;
+    let architecture = text(&image.config["architecture"]);
+    if let Some(platform) =
+        platform.as_ref().filter(|name| !name.split('/').any(|part| part == architecture))
+    {
+        return Err(Error::msg(format!(
+            "{platform} was not pulled: a node pulls only its own platform, and has got linux/{architecture}"
+        )));
+    }
     if !args.quiet {
         ctx.io.line(report);
     }
@@ -114,7 +126,26 @@ pub async fn pull(ctx: &Context, args: &TransferArgs) -> Result<()> {
     Ok(())
 }
 
-pub async fn push(ctx: &Context, args: &TransferArgs) -> Result<()> {
+pub async fn push(ctx: &Context, args: &PushArgs) -> Result<()> {
+    let TransferArgs { image, quiet } = &args.transfer;
+    if !args.all_tags {
+        return push_one(ctx, &args.transfer).await;
+    }
+    if repository(image) != image {
+        return Err(Error::msg("a tag cannot be combined with --all-tags"));
+    }
+    let mut listed = inventory::list(ctx, &[]).await?;
+    listed.retain(|entry| repository(&entry.name) == repository(&qualified(image)));
+    if listed.is_empty() {
+        return Err(no_such_image(image));
+    }
+    for Named { name, .. } in listed {
+        push_one(ctx, &TransferArgs { image: name, quiet: *quiet }).await?;
+    }
+    Ok(())
+}
+
+async fn push_one(ctx: &Context, args: &TransferArgs) -> Result<()> {
     report_default_tag(ctx, args);
     let name = qualified(&args.image);
     let node = choose_node(ctx).await?;
@@ -138,10 +169,10 @@ pub async fn tag(ctx: &Context, args: &TagArgs) -> Result<()> {
     inventory::tag(ctx, &args.source, &args.target, audience).await
 }
 
-/// Whether a name matches `REPOSITORY[:TAG]`, in which `*` stands for any text without a slash.
+/// Whether a name matches `REPOSITORY[:TAG]`, in which `*` stands for any text without a slash, and `?` for one character.
 fn matches_reference(pattern: &str, name: &str) -> bool {
     let parts = Vec::from_iter(pattern.split('*').map(regex::escape));
-    let pattern = Regex::new(&format!("^{}$", parts.join("[^/]*")));
+    let pattern = Regex::new(&format!("^{}$", parts.join("[^/]*").replace("\\?", "[^/]")));
     let name = familiar(name);
     pattern.is_ok_and(|pattern| pattern.is_match(name) || pattern.is_match(repository(name)))
 }
@@ -186,7 +217,9 @@ pub async fn list(ctx: &Context, args: &ImagesArgs) -> Result<()> {
             "This lists the shared images of the namespace {namespace}, but no pulled ones."
         ));
     }
-    flags.print(ctx, &COLUMNS, &rows, |row| &row.id)
+    let columns =
+        if args.digests { Columns { default_format: WITH_DIGESTS, ..COLUMNS } } else { COLUMNS };
+    flags.print(ctx, &columns, &rows, |row| &row.id)
 }
 
 pub async fn inspect(ctx: &Context, args: &InspectArgs) -> Result<()> {
@@ -200,12 +233,21 @@ pub fn describe(listed: &[Named], typed: &str) -> Result<Option<Value>> {
     let Some(Named { image, size, .. }) = inventory::select(listed, typed)?.first() else {
         return Ok(None);
     };
-    let names =
-        listed.iter().filter(|entry| entry.image.id == image.id).map(|entry| familiar(&entry.name));
+    let entries = listed.iter().filter(|entry| entry.image.id == image.id);
+    let names = entries.clone().map(|entry| familiar(&entry.name));
+    let digests = entries
+        .map(|entry| format!("{}@{}", repository(familiar(&entry.name)), entry.image.digest));
+    let mut digests = Vec::from_iter(digests);
+    // Scripts read the first one after a push, so it must name the registry.
+    digests.sort_by_key(|digest| {
+        (repository(digest) != repository(familiar(&qualified(typed))), digest.clone())
+    });
+    digests.dedup();
     let config = &image.config;
     Ok(Some(json!({
         "Id": image.id,
         "RepoTags": Vec::from_iter(names),
+        "RepoDigests": digests,
         "Created": config["created"],
         "Architecture": config["architecture"],
         "Os": config["os"],
@@ -217,7 +259,10 @@ pub fn describe(listed: &[Named], typed: &str) -> Result<Option<Value>> {
 
 pub async fn remove(host: &Host, args: &RemoveArgs) -> Result<()> {
     let ctx = &host.ctx;
-    let containers = Containers::current(host).await?;
+    let users = Survey::read(host, &[]).await?.map(|known, _, container| {
+        let digest = digest_of(text(&container.spec()["image"])).map(String::from);
+        Some((known, digest))
+    })?;
     let mut listed = inventory::list(ctx, &args.names).await?;
     let mut errors = Vec::new();
     for typed in &args.names {
@@ -229,17 +274,20 @@ pub async fn remove(host: &Host, args: &RemoveArgs) -> Result<()> {
             let id = &first.image.id;
             let keeps_a_name =
                 listed.iter().filter(|entry| entry.image.id == *id).count() > selected.len();
-            let user = containers.known.iter().find(|known| known.definition.image_id == *id);
+            let user = users.iter().find(|(known, digest)| match &known.definition {
+                Some(definition) => definition.image_id == *id,
+                None => digest.as_ref() == Some(&first.image.digest),
+            });
             if !args.force {
                 if selected.len() > 1 {
                     return Err(Error::msg(format!(
                         "conflict: the image {typed} has several names; use --force"
                     )));
                 }
-                if let Some(user) = user
+                if let Some((user, _)) = user
                     && !keeps_a_name
                 {
-                    let user = user.name();
+                    let user = printable(&user.name);
                     return Err(Error::msg(format!(
                         "conflict: the container {user} uses the image {typed}; use --force"
                     )));
@@ -255,6 +303,31 @@ pub async fn remove(host: &Host, args: &RemoveArgs) -> Result<()> {
         errors.extend(removal.await.err());
     }
     Error::collect(errors)
+}
+
+/// Removes the builds that neither a workload nor a recorded release uses: those without a name, or with `all` every one.
+pub async fn prune(ctx: &Context, flags: &PruneFlags, all: bool) -> Result<()> {
+    if flags.has_label_filter() {
+        return Err(Error::msg("images can be pruned only by the filter `until`"));
+    }
+    flags.confirm(
+        ctx,
+        if all { "the built images that nothing uses" } else { "the unused builds without a name" },
+    )?;
+    if let Some(namespace) = &ctx.flags.namespace {
+        Scope::confine(ctx, namespace).await;
+    }
+    let is_selected = |build: UnusedBuild| {
+        (all || !build.has_name) && flags.selects(&BTreeMap::new(), build.built)
+    };
+    for name in images::prune(ctx, is_selected).await? {
+        ctx.io.line(format!("Deleted: {}", familiar(&name)));
+    }
+    if all {
+        ctx.io
+            .note("Pulled images remain; `rkubectl docker system prune --all` removes those too.");
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ impl Loader<'_> {
         let describe = |diagnostic: &Diagnostic| {
             self.by_flag(&format!("{}: {}", diagnostic.key, diagnostic.message))
         };
-        let checked = Checked::new(self.load(document)?).map_err(|rejections| {
+        let checked = Checked::new(self.load(document)?, &[]).map_err(|rejections| {
             Error::Many(
                 rejections.0.iter().map(|rejection| Error::msg(describe(rejection))).collect(),
             )

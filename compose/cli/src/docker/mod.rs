@@ -3,8 +3,11 @@
 //! Each container is a service of the project [`host::PROJECT`]. `run` turns its flags into Compose keys ([`flags`],
 //! [`translate`]), and adds that one service with an ordinary rollout. The project has no file, so each workload carries
 //! the [`definition`] of its service. [`volumes`] and [`networks`] exist apart from the containers that use them. A
-//! container whose volumes are in another namespace runs there, as one of the [`guests`].
+//! container whose volumes or private network are in another namespace runs there, as a guest.
+//!
+//! The commands also see the containers of Compose projects: [`lookup`] finds both kinds, and [`projects`] changes the latter.
 
+mod access;
 mod archives;
 mod args;
 mod containers;
@@ -13,17 +16,21 @@ mod definition;
 mod export;
 mod filters;
 mod flags;
-mod guests;
 mod host;
 mod images;
+mod info;
 mod inspect;
+mod known;
 mod loader;
 mod login;
+mod lookup;
 mod networks;
 mod output;
+mod projects;
 mod ps;
 mod run;
 mod start;
+mod survey;
 mod system;
 mod temporary;
 #[cfg(test)]
@@ -33,10 +40,10 @@ mod volumes;
 
 pub use args::DockerVerb;
 pub(crate) use host::{PROJECT, home_namespace};
+pub(crate) use known::Known;
 pub use start::DOCKER_FAILED;
 
-use args::{ImageVerb, NetworkVerb, Selection, SystemVerb, VolumeVerb};
-use guests::{for_each_host, host_of};
+use args::{ContainerVerb, ImageVerb, NetworkVerb, SystemVerb, VolumeVerb};
 use host::Host;
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
@@ -46,29 +53,29 @@ pub async fn run(ctx: &Context, verb: &DockerVerb) -> Result<()> {
     match verb {
         DockerVerb::Run(args) => run::run(ctx, args).await,
         DockerVerb::Ps(args) => ps::ps(&host().await?, args).await,
-        DockerVerb::Logs(args) => {
-            control::logs(&host_of(&host().await?, &args.container).await?, args).await
-        }
-        DockerVerb::Exec(args) => control::exec(&host().await?, args).await,
-        DockerVerb::Cp(args) => control::cp(&host().await?, args).await,
+        DockerVerb::Create(args) => run::create_only(&host().await?, args).await,
+        DockerVerb::Logs(args) => access::logs(&host().await?, args).await,
+        DockerVerb::Exec(args) => access::exec(&host().await?, args).await,
+        DockerVerb::Cp(args) => access::cp(&host().await?, args).await,
+        DockerVerb::Top(args) => access::top(&host().await?, args).await,
+        DockerVerb::Stats(args) => access::stats(&host().await?, args).await,
+        DockerVerb::Port(args) => access::port(&host().await?, args).await,
+        DockerVerb::Wait(args) => access::wait(&host().await?, args).await,
         DockerVerb::Start(args) => start::start(&host().await?, args).await,
-        DockerVerb::Stop(args) => {
-            let stop =
-                async |host: &Host, part: &Selection| control::stop(host, part, args.timeout).await;
-            for_each_host(&host().await?, &args.containers, stop).await
+        DockerVerb::Attach(args) => start::attach(&host().await?, args).await,
+        DockerVerb::Stop(args) => control::stop(&host().await?, args).await,
+        DockerVerb::Restart(args) => control::restart(&host().await?, args).await,
+        DockerVerb::Kill(args) => control::kill(&host().await?, args).await,
+        DockerVerb::Rm(args) => control::rm(&host().await?, args).await,
+        DockerVerb::Container(ContainerVerb::Prune(flags)) => {
+            control::prune(&host().await?, flags).await
         }
-        DockerVerb::Restart(args) => {
-            let restart =
-                async |host: &Host, part: &Selection| control::restart(host, part, args).await;
-            for_each_host(&host().await?, &args.containers, restart).await
+        DockerVerb::Image(ImageVerb::Prune { all, flags }) => images::prune(ctx, flags, *all).await,
+        DockerVerb::Volume(VolumeVerb::Prune { all, flags }) => {
+            volumes::prune(&host().await?, flags, *all).await
         }
-        DockerVerb::Kill(args) => {
-            let kill = async |host: &Host, part: &Selection| control::kill(host, part, args).await;
-            for_each_host(&host().await?, &args.containers, kill).await
-        }
-        DockerVerb::Rm(args) => {
-            let rm = async |host: &Host, part: &Selection| control::rm(host, part, args).await;
-            for_each_host(&host().await?, &args.containers, rm).await
+        DockerVerb::Network(NetworkVerb::Prune(flags)) => {
+            networks::prune(&host().await?, flags).await
         }
         DockerVerb::Inspect(args) => inspect::any(&host().await?, args).await,
         DockerVerb::ToCompose => export::export(&host().await?).await,
@@ -100,8 +107,10 @@ pub async fn run(ctx: &Context, verb: &DockerVerb) -> Result<()> {
         DockerVerb::System(SystemVerb::Prune { all, force }) => {
             system::prune(ctx, *all, *force).await
         }
-        DockerVerb::Version => {
-            ctx.io.line(format!("rkubectl docker version v{}", env!("CARGO_PKG_VERSION")));
+        DockerVerb::Info(flag) => info::info(&host().await?, flag).await,
+        DockerVerb::Version(flag) => info::version(ctx, flag).await,
+        DockerVerb::ClientVersion => {
+            info::client_version(ctx);
             Ok(())
         }
     }

@@ -52,7 +52,11 @@ pub async fn print_documents(
         Some("json") => ctx.io.line(Value::from(documents).to_string()),
         Some(format) => {
             let template = table::template(format)?;
-            for document in &documents {
+            for document in &mut documents {
+                // Docker's templates also know the field by its name in Go.
+                if format.contains(".ID") {
+                    document["ID"] = document["Id"].clone();
+                }
                 ctx.io.line(template.render_with_integers(document).map_err(table::invalid)?);
             }
         }
@@ -63,4 +67,11 @@ pub async fn print_documents(
 /// A time as Docker's tables show it.
 pub fn docker_time(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC").to_string()
+}
+
+/// Prints a document in the format `json` or with a template.
+pub fn print_formatted(ctx: &Context, format: &str, document: &Value) -> Result<()> {
+    let template = table::template(if format == "json" { "{{json .}}" } else { format })?;
+    ctx.io.line(template.render_with_integers(document).map_err(table::invalid)?);
+    Ok(())
 }

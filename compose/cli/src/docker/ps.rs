@@ -1,32 +1,37 @@
 //! `docker ps`.
 
 use super::args::PsArgs;
-use super::containers::{Containers, Known};
-use super::filters::{Filter, joined};
-use super::guests::Guests;
-use super::host::{Host, PROJECT};
+use super::filters::Filter;
+use super::host::Host;
+use super::known::Known;
 use super::output::docker_time;
+use super::survey::Survey;
+use super::volumes;
 use crate::commands::ps::{age, quoted_command, status};
 use crate::ports::Forwarded;
-use crate::state::{Container, Snapshot};
-use crate::table::{Columns, DOCKER_LAYOUT};
+use crate::state::{Container, Snapshot, pod_of};
+use crate::table::{Columns, DOCKER_LAYOUT, joined};
+use crate::volume_names::holds;
 use jiff::Timestamp;
 use rkube_api::extensions::images::qualified;
+use rkube_api::object::claims_of;
+use rkube_api::object::{name, namespace};
 use rkube_api::terminal::printable;
-
 use rkube_cli::error::Result;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 const COLUMNS: Columns = Columns {
     default_format: "table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}",
     titles: &[("ID", "CONTAINER ID"), ("RunningFor", "CREATED"), ("CreatedAt", "CREATED AT")],
     layout: DOCKER_LAYOUT,
 };
-const FILTERS: [&str; 9] =
-    ["id", "name", "label", "status", "exited", "health", "ancestor", "network", "volume"];
+const FILTERS: [&str; 10] = [
+    "id", "name", "label", "status", "exited", "health", "ancestor", "network", "volume", "publish",
+];
 
-/// A container, with the fields of Docker's JSON format, and its node.
+/// A container, with the fields of Docker's JSON format, its namespace and its node.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Row {
@@ -41,46 +46,41 @@ struct Row {
     status: String,
     ports: String,
     labels: String,
+    label: BTreeMap<String, String>,
     networks: String,
+    namespace: String,
     node: String,
 }
 
 pub async fn ps(host: &Host, args: &PsArgs) -> Result<()> {
     args.list.check_filters(&FILTERS)?;
-    let hosts = Guests::read(host).await?.hosts();
-    let forwarded = Forwarded::read(&host.session().await?).await?;
+    if args.size {
+        host.ctx.io.warn("--size: ignored: `rkubectl docker system df --verbose` has the sizes");
+    }
+    let session = host.session().await?;
+    let by_volume = args.list.filter.iter().filter(|filter| filter.key == "volume");
+    let volumes = Vec::from_iter(by_volume.map(|filter| filter.value.as_str()));
+    let (survey, forwarded, claims) =
+        tokio::try_join!(Survey::read(host, &[]), Forwarded::read(&session), async {
+            if volumes.is_empty() {
+                Ok(Vec::new())
+            } else {
+                volumes::visible_claims(host, &volumes).await
+            }
+        },)?;
     let now = host.ctx.now();
     let limit = if args.latest { Some(1) } else { args.last };
     let filters_by_state =
         args.list.filter.iter().any(|filter| matches!(&*filter.key, "status" | "exited"));
     let includes_idle = args.all || limit.is_some() || filters_by_state;
-    let mut rows = Vec::new();
-    for host in &hosts {
-        let containers = Containers::current(host).await?;
-        containers.deployed.tracker.read(|snapshot| {
-            for known in &containers.known {
-                let Some(container) = known.find_in(snapshot) else { continue };
-                let is_selected =
-                    args.list.selects(|filter| matches(filter, known, &container, now));
-                if is_selected && (includes_idle || !container.is_idle()) {
-                    rows.push((
-                        known.definition.created,
-                        row(args, known, snapshot, &container, &forwarded, now),
-                    ));
-                }
-            }
-        })?;
-    }
-    rows.sort_by_key(|(created, _)| std::cmp::Reverse(*created));
-    let rows =
-        Vec::from_iter(rows.into_iter().take(limit.unwrap_or(usize::MAX)).map(|(_, row)| row));
-    args.list.print(&host.ctx, &COLUMNS, &rows, |row| &row.id)?;
-    let is_for_a_person =
-        !args.list.quiet && args.list.format == "table" && args.list.filter.is_empty();
-    if rows.is_empty() && is_for_a_person {
-        host.ctx.io.note("This lists the containers of `docker run`. `rkubectl compose ls` lists the Compose projects.");
-    }
-    Ok(())
+    let mut rows = survey.map(|known, snapshot, container| {
+        let is_selected =
+            args.list.selects(|filter| matches(filter, &known, container, &claims, now));
+        let is_listed = is_selected && (includes_idle || !container.is_idle());
+        is_listed.then(|| row(args, &known, snapshot, container, &forwarded, now))
+    })?;
+    rows.truncate(limit.unwrap_or(usize::MAX));
+    args.list.print(&host.ctx, &COLUMNS, &rows, |row| &row.id)
 }
 
 fn row(
@@ -91,10 +91,10 @@ fn row(
     forwarded: &Forwarded,
     now: Timestamp,
 ) -> Row {
-    let created = known.definition.created;
+    let created = known.created;
     Row {
-        id: args.list.id(&known.definition.id),
-        names: printable(&container.name(PROJECT)),
+        id: args.list.id(&known.id),
+        names: printable(&known.name),
         image: printable(container.image()),
         command: quoted_command(container, args.list.no_trunc),
         created_at: docker_time(created),
@@ -103,18 +103,26 @@ fn row(
         status: status(container, now),
         ports: forwarded.describe(snapshot, container),
         labels: printable(&joined(&known.labels())),
-        networks: known.networks().join(","),
+        label: known.labels(),
+        networks: printable(&known.networks().join(",")),
+        namespace: known.namespace().into(),
         node: container.node().into(),
     }
 }
 
-fn matches(filter: &Filter, known: &Known, container: &Container<'_>, now: Timestamp) -> bool {
+fn matches(
+    filter: &Filter,
+    known: &Known,
+    container: &Container<'_>,
+    claims: &[Value],
+    now: Timestamp,
+) -> bool {
     let value = filter.value.as_str();
     match filter.key.as_str() {
-        "id" => known.definition.id.starts_with(value),
+        "id" => known.id.starts_with(value),
         // Docker matches the name with and without its slash.
         "name" => {
-            filter.matches_name(known.name()) || filter.matches_name(&format!("/{}", known.name()))
+            filter.matches_name(&known.name) || filter.matches_name(&format!("/{}", known.name))
         }
         "label" => filter.matches_labels(&known.labels()),
         "status" => container.state().as_str() == value,
@@ -124,8 +132,19 @@ fn matches(filter: &Filter, known: &Known, container: &Container<'_>, now: Times
         }
         "health" => container.health(now).unwrap_or("none") == value,
         "ancestor" => qualified(container.image()) == qualified(value),
-        "network" => known.networks().contains(&value),
-        "volume" => known.definition.compose.volumes.contains_key(value),
+        "network" => known.networks().contains(&filter.value),
+        "volume" => {
+            let mounted = claims_of(pod_of(known.workload.value()));
+            let mut holders = claims.iter().filter(|claim| holds(claim, value));
+            holders.any(|claim| {
+                namespace(claim) == known.namespace()
+                    && mounted.iter().any(|used| used == name(claim))
+            })
+        }
+        "publish" => known.service.ports.iter().any(|port| {
+            let with_protocol = format!("{}/{}", port.published, port.protocol);
+            value == with_protocol || format!("{value}/tcp") == with_protocol
+        }),
         _ => false,
     }
 }

@@ -1,11 +1,12 @@
-//! `docker run`. As in Docker, the container is first created, and then started.
+//! `docker run` and `create`. As in Docker, the container is first created, and then started.
 
 use super::args::RunArgs;
-use super::containers::{Containers, Known, names_of};
+use super::containers::Containers;
 use super::definition::{self, Definition, Fragment};
-use super::guests::Guests;
-use super::host::{HOME, Host};
+use super::host::{HOME, Host, PROJECT};
+use super::known::{Known, no_such_container};
 use super::loader::Loader;
+use super::lookup::{index, may_have_name};
 use super::output::exit_with;
 use super::start::{self, DOCKER_FAILED};
 use super::translate::{Directories, add_mounts, push, translate};
@@ -17,11 +18,14 @@ use crate::names::{random_id, random_name};
 use crate::project::{Checked, Deployed};
 use crate::rollout::decide::Action;
 use crate::rollout::{Request, Rollout, Source, locate_binds};
-use rkube_api::object::{fields, list, text};
+use crate::state::OwnedWorkload;
+use rkube_api::extensions::temporary::TEMPORARY;
+use rkube_api::object::{fields, find_annotation, list, namespace, text};
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::images::Image;
-use rkube_compose_planner::Binds;
+use rkube_compose_planner::labels::ServiceRecord;
+use rkube_compose_planner::{Binds, names};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::Path;
@@ -34,17 +38,62 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
     result.await.map_err(|error| exit_with(ctx, DOCKER_FAILED, error))
 }
 
-async fn create_and_start(home: &Host, args: &RunArgs) -> Result<()> {
+/// `docker create`
+pub async fn create_only(home: &Host, args: &RunArgs) -> Result<()> {
     check_flags(&home.ctx, args)?;
-    let declared = translate(args, &Directories::current()?)?.volumes;
-    let host = &volumes::host_with(home, &declared).await?;
-    let planned = plan(home, host, args).await?;
+    if args.rm {
+        home.ctx.io.warn("--rm: the container is also removed unless it starts within two minutes");
+    }
+    let (host, planned) = prepare(home, args).await?;
+    create(&host, &planned).await?;
+    home.ctx.io.line(&planned.definition.id);
+    Ok(())
+}
+
+/// Plans a container, and returns the host on which it will run.
+async fn prepare(home: &Host, args: &RunArgs) -> Result<(Host, Planned)> {
+    let mut fragment = translate(args, &Directories::current()?)?;
+    let typed = Vec::from_iter(args.flags.last("name").map(String::from));
+    let (of_volumes, of_networks, index) = tokio::try_join!(
+        volumes::namespace_with(home, &fragment.volumes),
+        networks::complete(home, &mut fragment.networks),
+        index(home, &typed),
+    )?;
+    let host = host_for(home, of_volumes.into_iter().chain(of_networks))?;
+    let planned = plan(&host, args, fragment, index).await?;
     if let Some(path) = &args.cidfile {
         write_id(path, &planned.definition.id)?;
     }
-    let mut uploads = create(host, &planned).await?;
-    let containers = Containers::read(host).await?;
-    let known = containers.get(&planned.definition.id)?;
+    Ok((host, planned))
+}
+
+/// The host in the namespace that has a container's volumes and private networks. `needs` are their namespaces, each with a
+/// phrase such as `the volume shop_data`.
+fn host_for(home: &Host, mut needs: impl Iterator<Item = (String, String)>) -> Result<Host> {
+    let Some((namespace, first)) = needs.next() else { return Ok(home.visit(home.namespace())) };
+    if let Some((elsewhere, second)) = needs.find(|(other, _)| *other != namespace) {
+        return Err(Error::msg(format!(
+            "a container is in one namespace, but {first} is in {namespace}, and {second} is in {elsewhere}"
+        )));
+    }
+    let host = home.visit(&namespace);
+    if !host.is_at_home() {
+        home.ctx
+            .io
+            .note(format!("The container runs in the namespace {namespace}, which has {first}."));
+    }
+    Ok(host)
+}
+
+async fn create_and_start(home: &Host, args: &RunArgs) -> Result<()> {
+    check_flags(&home.ctx, args)?;
+    if !args.detach {
+        start::check_terminal(&home.ctx, args.flags.has("interactive"), args.flags.has("tty"))?;
+    }
+    let (host, planned) = prepare(home, args).await?;
+    let (containers, mut uploads) = create(&host, &planned).await?;
+    let known = containers.with_id(&planned.definition.id);
+    let known = known.ok_or_else(|| no_such_container(&planned.name))?;
     let outcome = if args.detach {
         start::detached(&containers, std::slice::from_ref(known)).await
     } else {
@@ -66,9 +115,6 @@ fn check_flags(ctx: &Context, args: &RunArgs) -> Result<()> {
     let flags = &args.flags;
     if args.rm && flags.last("restart").is_some_and(|policy| policy != "no") {
         return Err(Error::msg("--rm cannot be combined with --restart"));
-    }
-    if !args.detach {
-        start::check_terminal(ctx, flags.has("interactive"), flags.has("tty"))?;
     }
     for flag in flags.given().filter(|flag| flag.key.is_empty()) {
         ctx.io.warn(&format!("--{}: ignored: Compose has no such key", flag.long()));
@@ -93,17 +139,26 @@ struct Planned {
 }
 
 /// Checks the flags, and then pulls the image and creates the volumes. The container will run on `host`.
-async fn plan(home: &Host, host: &Host, args: &RunArgs) -> Result<Planned> {
-    let (containers, names_elsewhere) =
-        tokio::try_join!(Containers::current(host), names_elsewhere(home, host))?;
-    let session = &containers.deployed.session;
-    let name = choose_name(&containers, &names_elsewhere, args.flags.last("name"))?;
+async fn plan(
+    host: &Host,
+    args: &RunArgs,
+    mut fragment: Fragment,
+    mut index: Vec<OwnedWorkload>,
+) -> Result<Planned> {
+    let session = &host.session().await?;
+    if may_have_expired(host, &index, args.flags.last("name")) {
+        Containers::current(host).await?;
+        index = super::lookup::index(host, &[]).await?;
+    }
+    let name = choose_name(&index, args.flags.last("name"))?;
     for link in args.flags.values("link") {
-        containers.get(link.split(':').next().unwrap_or(link))?;
+        let linked = link.split(':').next().unwrap_or(link);
+        if !index.iter().any(|workload| may_have_name(workload, linked)) {
+            return Err(no_such_container(linked));
+        }
     }
     let directories = Directories::current()?;
     let loader = Loader { name: &name, flags: &args.flags, directories: &directories };
-    let mut fragment = translate(args, &directories)?;
     let (draft, warnings) = loader.check(&fragment.document(&name))?;
     warnings.iter().for_each(|warning| host.ctx.io.warn(warning));
 
@@ -126,7 +181,6 @@ async fn plan(home: &Host, host: &Host, args: &RunArgs) -> Result<Planned> {
         fragment
             .set_environment(variables.filter_map(|(name, value)| Some((name, value.as_ref()?))));
     }
-    networks::complete(&home.session().await?, &mut fragment.networks).await?;
     let image = images::obtain(&host.ctx, &mut fragment.service, args.quiet).await?;
     if args.publish_all {
         publish_exposed_ports(
@@ -137,7 +191,7 @@ async fn plan(home: &Host, host: &Host, args: &RunArgs) -> Result<Planned> {
     }
     volumes::complete(session, &mut fragment.volumes).await?;
 
-    let (checked, _) = loader.check(&with_existing(&containers, &fragment, &name))?;
+    let (checked, _) = loader.check(&with_existing(host, &index, &fragment, &name)?)?;
     let definition = Definition {
         version: definition::VERSION,
         id: random_id(),
@@ -151,27 +205,29 @@ async fn plan(home: &Host, host: &Host, args: &RunArgs) -> Result<Planned> {
     Ok(Planned { name, definition, checked })
 }
 
-/// The names of the user's containers outside the namespace of `host`.
-async fn names_elsewhere(home: &Host, host: &Host) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for other in Guests::read(home).await?.hosts() {
-        if other.namespace() != host.namespace() {
-            names.extend(names_of(&Containers::current(&other).await?.known));
-        }
-    }
-    Ok(names)
+/// The containers of `docker run` in the namespace of a host.
+fn neighbors<'a>(
+    host: &Host,
+    index: &'a [OwnedWorkload],
+) -> impl Iterator<Item = &'a OwnedWorkload> {
+    index.iter().filter(|workload| {
+        workload.project() == PROJECT && namespace(workload.value()) == host.namespace()
+    })
 }
 
-fn choose_name(
-    containers: &Containers<'_>,
-    names_elsewhere: &[String],
-    requested: Option<&str>,
-) -> Result<String> {
-    let workloads = &containers.deployed.workloads;
-    let is_taken = |name: &str| {
-        names_elsewhere.iter().any(|other| other == name)
-            || workloads.iter().any(|workload| workload.service(name).is_some())
-    };
+/// Whether a container of `run --rm` may have exited, and still have the requested name or a port.
+fn may_have_expired(host: &Host, index: &[OwnedWorkload], name: Option<&str>) -> bool {
+    let is_temporary =
+        |workload: &&OwnedWorkload| find_annotation(workload.value(), TEMPORARY).is_some();
+    let name = name.map(|name| name.trim_start_matches('/'));
+    neighbors(host, index).filter(is_temporary).any(|workload| {
+        let service = workload.owner();
+        name == Some(&service.name) || !service.ports.is_empty()
+    })
+}
+
+fn choose_name(index: &[OwnedWorkload], requested: Option<&str>) -> Result<String> {
+    let is_taken = |name: &str| index.iter().any(|workload| may_have_name(workload, name));
     let Some(name) = requested.map(|name| name.strip_prefix('/').unwrap_or(name)) else {
         let mut candidates = std::iter::repeat_with(random_name);
         return Ok(candidates.find(|name| !is_taken(name)).expect("endless names"));
@@ -204,24 +260,37 @@ fn publish_exposed_ports(fragment: &mut Fragment, loaded: &Value, image: Option<
     }
 }
 
-/// A Compose file with all containers, so that the new one gets distinct object names and shares their uploads.
-fn with_existing(containers: &Containers<'_>, new: &Fragment, name: &str) -> Value {
+/// A Compose file with the new container, and with those that affect its objects: by a similar name, or by their mounts.
+fn with_existing(
+    host: &Host,
+    index: &[OwnedWorkload],
+    new: &Fragment,
+    name: &str,
+) -> Result<Value> {
     let mut document = definition::empty_document();
-    for service in
-        containers.deployed.workloads.iter().flat_map(|workload| &workload.record.services)
-    {
-        let known = containers.known.iter().find(|known| known.name() == service.name);
-        let taken_over =
-            Fragment { service: json!({"image": service.image}), ..Fragment::default() };
-        let fragment = known.map_or(&taken_over, |known| &known.definition.compose);
-        fragment.add_to(&mut document, &service.name, Some(EXISTING_PROFILE));
+    let has_mounts = |fragment: &Fragment| fragment.service["volumes"].is_array();
+    for workload in neighbors(host, index) {
+        let is_similar = |service: &ServiceRecord| names::may_collide(&service.name, name);
+        let has_similar_name = workload.record.services.iter().any(is_similar);
+        if !has_similar_name && !has_mounts(new) {
+            continue;
+        }
+        let defined = Definition::of(workload)?.map(|definition| definition.compose);
+        for service in &workload.record.services {
+            let taken_over =
+                Fragment { service: json!({"image": service.image}), ..Fragment::default() };
+            let fragment = defined.as_ref().unwrap_or(&taken_over);
+            if has_similar_name || has_mounts(fragment) {
+                fragment.add_to(&mut document, &service.name, Some(EXISTING_PROFILE));
+            }
+        }
     }
     new.add_to(&mut document, name, None);
-    document
+    Ok(document)
 }
 
 /// Creates the container without starting it, or leaves nothing.
-async fn create(host: &Host, planned: &Planned) -> Result<RunUploads> {
+async fn create<'a>(host: &'a Host, planned: &Planned) -> Result<(Containers<'a>, RunUploads)> {
     let Planned { name, definition, checked } = planned;
     let session = host.session().await?;
     let request = Request {
@@ -240,13 +309,13 @@ async fn create(host: &Host, planned: &Planned) -> Result<RunUploads> {
         _ => return Err(name_conflict(name)),
     };
     definition.clone().write_to(&mut step.workload);
-    if let Some(home) = &host.home {
-        step.workload.object["metadata"]["labels"][HOME] = json!(home);
+    if !host.is_at_home() {
+        step.workload.object["metadata"]["labels"][HOME] = json!(host.home);
     }
     if definition.is_temporary {
         temporary::mark(&mut step.workload);
     }
-    let created = Known { workload: step.workload.clone(), definition: definition.clone() };
+    let created = Known::of_definition(step.workload.clone(), definition.clone());
     let executed = async {
         rollout.execute().await?;
         if definition.is_temporary {
@@ -262,13 +331,14 @@ async fn create(host: &Host, planned: &Planned) -> Result<RunUploads> {
         }
         return Err(error);
     }
-    Ok(RunUploads::of(&rollout, created.workload.value()))
+    let uploads = RunUploads::of(&rollout, created.workload.value());
+    Ok((Containers::new(host, rollout.tracker).await?, uploads))
 }
 
 /// Removes a container whose creation has failed, unless the name belongs to that of a concurrent command.
 async fn undo(host: &Host, created: &Known) -> Result<()> {
     let containers = Containers::read(host).await?;
-    match containers.lookup(&created.definition.id)? {
+    match containers.with_id(&created.id) {
         Some(known) => containers.remove(std::slice::from_ref(known), true).await,
         None if created.workload.is_among(&containers.deployed.workloads) => Ok(()),
         None => containers.remove_objects_of(std::slice::from_ref(created), true).await,

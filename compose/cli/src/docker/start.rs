@@ -1,25 +1,27 @@
 //! Starts containers for `docker start` and `run`, and connects the terminal to one.
 
-use super::args::{Selection, StartArgs};
-use super::containers::{Containers, Known, names_of, workloads_of};
-use super::guests::{for_each_host, host_of};
+use super::args::{AttachArgs, StartArgs};
+use super::containers::Containers;
 use super::host::Host;
+use super::known::{Known, services_of, workloads_of};
+use super::lookup::{Found, Reach, locate, with_container};
 use super::output::exit_with;
+use super::projects;
 use crate::binds::RunUploads;
 use crate::commands::{attach, control, up};
 use crate::lifecycle::Lifecycle;
-use crate::ports;
+use crate::ports::{self, Forwarded};
 use crate::project::Deployed;
-use crate::state::{Container, State, is_scheduled};
+use crate::state::{Container, OwnedWorkload, State, is_scheduled};
 use rkube_api::extensions::attached_run::ATTACHED_RUN;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name, text};
 use rkube_cli::context::Context;
-use rkube_cli::error::{Error, Result};
+use rkube_cli::error::{Error, INTERRUPTED, Result};
 use rkube_cli::platform::interrupted;
 use rkube_cli::stream::{self, Process, Streams};
-use rkube_compose_planner::PublishedPort;
 use serde_json::{Value, json};
+use std::net::{Ipv4Addr, TcpStream};
 
 /// Docker's exit code for an error of its own.
 pub const DOCKER_FAILED: u8 = 125;
@@ -27,30 +29,51 @@ const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
 /// `docker start`
-pub async fn start(host: &Host, args: &StartArgs) -> Result<()> {
+pub async fn start(home: &Host, args: &StartArgs) -> Result<()> {
     if !args.attach && !args.interactive {
-        return for_each_host(host, &args.containers, start_detached).await;
+        let hosts = locate(home, &args.containers.typed, Reach::Neighbors).await?;
+        let found = Found::read(&hosts).await?;
+        return found.for_each(&args.containers, |_, _| Ok(()), detached, detached).await;
     }
     let [typed] = &args.containers.typed[..] else {
         return Err(Error::msg("only one container can be attached"));
     };
-    let host = &host_of(host, typed).await?;
-    let containers = Containers::current(host).await?;
-    let known = containers.get(typed)?;
-    let stdin = args.interactive && known.definition.compose.service["stdin_open"] == true;
-    check_terminal(&host.ctx, stdin, has_terminal(known))?;
-    let outcome = attached(&containers, known, stdin, &mut RunUploads::default()).await;
-    finish(&containers, known, outcome).await
+    let start = async |containers: &Containers<'_>, known: &Known| {
+        join(containers, known, args.interactive, true).await
+    };
+    with_container(home, typed, Reach::Neighbors, start).await
 }
 
-async fn start_detached(host: &Host, selection: &Selection) -> Result<()> {
-    let containers = Containers::current(host).await?;
-    let start = async |selected: &[Known]| detached(&containers, selected).await;
-    containers.for_each(selection, |_| Ok(()), start).await
+/// `docker attach`
+pub async fn attach(home: &Host, args: &AttachArgs) -> Result<()> {
+    let attach = async |containers: &Containers<'_>, known: &Known| {
+        containers.running(known)?;
+        join(containers, known, !args.no_stdin, args.sig_proxy != Some(false)).await
+    };
+    with_container(home, &args.container, Reach::Neighbors, attach).await
+}
+
+/// Connects to an existing container, and starts it unless it runs. An interrupt never stops that of a project.
+async fn join(
+    containers: &Containers<'_>,
+    known: &Known,
+    wants_stdin: bool,
+    stops_on_interrupt: bool,
+) -> Result<()> {
+    let stdin = wants_stdin && known.spec()["stdin"] == true;
+    check_terminal(&containers.host.ctx, stdin, has_terminal(known))?;
+    let uploads = &mut RunUploads::default();
+    if known.definition.is_some() && stops_on_interrupt {
+        return finish(containers, known, attached(containers, known, stdin, uploads).await).await;
+    }
+    tokio::select! {
+        outcome = start_and_copy(containers, known, stdin, uploads) => outcome,
+        () = interrupted() => Err(Error::Exit(INTERRUPTED)),
+    }
 }
 
 fn has_terminal(known: &Known) -> bool {
-    known.definition.compose.service["tty"] == true
+    known.spec()["tty"] == true
 }
 
 pub fn check_terminal(ctx: &Context, stdin: bool, tty: bool) -> Result<()> {
@@ -71,9 +94,10 @@ pub async fn detached(containers: &Containers<'_>, selected: &[Known]) -> Result
 /// Starts containers. One that fails to start is stopped, so that it does not start later unexpectedly.
 async fn launch(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
     let Deployed { session, tracker, .. } = &containers.deployed;
-    obtain_ports(containers, selected).await?;
-    let names = names_of(selected);
-    if let Err(error) = control::start_deployed(&containers.deployed, &names).await {
+    if selected.iter().all(|known| known.definition.is_none()) {
+        return projects::start(containers, selected).await;
+    }
+    if let Err(error) = control::start_alone(&containers.deployed, &services_of(selected)).await {
         let mut failed = Vec::new();
         for known in selected {
             let has_started = |container: &Container<'_>| {
@@ -86,35 +110,31 @@ async fn launch(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
         let stopped = Lifecycle::new(session, tracker, Some(0)).stop_all(&failed, None).await;
         return Error::collect([error].into_iter().chain(stopped.err()).collect());
     }
-    ports::report(session, tracker, &workloads_of(selected)).await
+    let workloads = workloads_of(selected);
+    if let Some(port) = foreign_port(containers, &workloads).await? {
+        Lifecycle::new(session, tracker, Some(0)).stop_all(&workloads, None).await?;
+        return Err(Error::msg(format!(
+            "failed to publish port {port}: address already in use by another program of this machine"
+        )));
+    }
+    ports::report(session, tracker, &workloads).await
 }
 
-/// Rejects the ports that another container of the project uses, and takes those of a container that has exited. Compose
-/// does neither, because no two services of a file have the same port.
-pub async fn obtain_ports(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
-    let Deployed { session, tracker, workloads, .. } = &containers.deployed;
-    let starting = workloads_of(selected);
-    for wanting in &starting {
-        for other in workloads.iter().filter(|other| other.name() != wanting.name()) {
-            let is_contested =
-                |port: &&PublishedPort| other.owner().ports.iter().any(|held| held.overlaps(port));
-            let Some(port) = wanting.owner().ports.iter().find(is_contested) else { continue };
-            let has_exited = tracker.read(|snapshot| {
-                snapshot.workload(other.name()).is_none_or(|live| snapshot.has_exited(live))
-            })?;
-            if !has_exited || other.is_among(&starting) {
-                return Err(Error::msg(format!(
-                    "failed to publish port {}/{} of {}: port is already allocated by the container {}",
-                    port.published,
-                    port.protocol,
-                    wanting.owner().name,
-                    other.owner().name
-                )));
-            }
-            ports::release(session, tracker, other.name()).await?;
-        }
+/// A published port at which another program answers, so that `rkube up` forwards a different one.
+async fn foreign_port(
+    containers: &Containers<'_>,
+    workloads: &[OwnedWorkload],
+) -> Result<Option<u16>> {
+    let ports = Vec::from_iter(ports::published(workloads).map(|(_, port)| port));
+    if ports.is_empty() {
+        return Ok(None);
     }
-    Ok(())
+    let forwarded = Forwarded::read_with(&containers.deployed.session, &ports).await?;
+    let moved =
+        ports.iter().filter(|port| forwarded.port(port).is_some_and(|at| at != port.published));
+    // A port is also moved if `rkube up` lacks the privilege for it.
+    let is_answered = |port: &u16| TcpStream::connect((Ipv4Addr::LOCALHOST, *port)).is_ok();
+    Ok(moved.map(|port| port.published).find(is_answered))
 }
 
 /// Keeps the container's next run from waiting for a client that has failed before the start.
@@ -143,7 +163,7 @@ async fn connect_to_next_run(
     let Some((pod, attempt)) = containers.examine(known, next_run)?.flatten() else {
         return Err(Error::msg(format!(
             "the container {} has no pod on a node; start it without --attach, or remove it and run it again",
-            known.name()
+            known.name
         )));
     };
     let run = attach::run_of(streams, attempt).encode();
@@ -182,7 +202,7 @@ async fn start_and_copy(
     let Deployed { session, tracker, .. } = &containers.deployed;
     let was_running =
         containers.examine(known, |container| container.state())? == Some(State::Running);
-    let container = known.workload.owner().container.clone();
+    let container = known.service.container.clone();
     let streams = Streams { container, stdin, tty: has_terminal(known), quiet: true };
     uploads.begin(session).await?;
     let process = if was_running {
@@ -198,7 +218,7 @@ async fn start_and_copy(
     let started = containers.examine(known, |container| container.pod.cloned())?.flatten();
     let copy = attach::join(session.ctx, process, &streams);
     // The exit is awaited meanwhile, because another command may remove the container right after it.
-    let exit = tracker.until(|snapshot| match known.find_in(snapshot) {
+    let exit = containers.view(known).until(|snapshot| match known.find_in(snapshot) {
         Some(container) => exit_of_run(&container, was_running),
         None => Some(None),
     });
@@ -226,7 +246,7 @@ fn exit_of_run(container: &Container<'_>, was_running: bool) -> Option<Option<i6
 fn exit_unknown(known: &Known) -> Error {
     Error::msg(format!(
         "the exit code of {} is unknown, because it was removed or restarted, or its node is unreachable",
-        known.name()
+        known.name
     ))
 }
 
@@ -261,15 +281,15 @@ pub async fn finish(containers: &Containers<'_>, known: &Known, outcome: Result<
     let is_idle = containers.examine(known, |container| container.is_idle())? == Some(true);
     let cleaned = if !is_idle {
         Ok(())
-    } else if known.definition.is_temporary {
-        containers.remove(std::slice::from_ref(known), true).await
+    } else if known.is_temporary() {
+        containers.discard(known).await
     } else {
         ports::release(session, tracker, known.workload.name()).await
     };
     if let Err(error) = cleaned {
         session.ctx.io.warn(&format!(
             "failed to clean up after {}: {}",
-            known.name(),
+            known.name,
             error.unprefixed()
         ));
     }

@@ -1,5 +1,6 @@
 //! `system df` and `system prune`: the disk space of the nodes.
 
+use super::filters::confirm_prune;
 use super::images::familiar;
 use crate::table::DOCKER_LAYOUT;
 use futures::StreamExt;
@@ -146,17 +147,15 @@ pub async fn prune(ctx: &Context, with_images: bool, is_forced: bool) -> Result<
     }
     let http = ctx.http().await?;
     let (nodes, mut errors) = ready_nodes(ctx).await?;
-    if !is_forced {
-        let images = if with_images { ", and the images that nothing uses" } else { "" };
-        ctx.io.line(format!(
-            "On all nodes, this removes the build cache and the logs of deleted pods{images}."
-        ));
-        if !ctx.io.confirm()? {
-            return Err(Error::msg("nothing was removed; confirm, or pass --force"));
-        }
-    }
+    let images = if with_images { ", and the images that nothing uses" } else { "" };
+    let consequence =
+        format!("On all nodes, this removes the build cache and the logs of deleted pods{images}.");
+    confirm_prune(ctx, is_forced, &consequence)?;
     if with_images {
-        images::prune(ctx).await?.iter().for_each(|name| ctx.io.line(format!("Deleted: {name}")));
+        images::prune(ctx, |_| true)
+            .await?
+            .iter()
+            .for_each(|name| ctx.io.line(format!("Deleted: {name}")));
     }
     let prune_node = async |node: &str| {
         let before = disks(http, node).await?;

@@ -118,7 +118,7 @@ fn convert(flag: &Flag, flags: &RunFlags, directories: &Directories) -> Result<O
         values.iter().map(|value| convert(value)).collect()
     };
     let value = match long {
-        "env" => variables(values, "--env")?
+        "env" => variables(values, "--env", None)?
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
             .collect(),
@@ -284,6 +284,9 @@ fn long_mount(fragment: &mut Fragment, text: &str, directories: &Directories) ->
             "bind-propagation" => mount["bind"]["propagation"] = value.into(),
             "bind-recursive" => mount["bind"]["recursive"] = value.into(),
             "volume-nocopy" => mount["volume"]["nocopy"] = switch()?,
+            "volume-subpath" if value.starts_with('/') => {
+                return Err(invalid("mount", field, "a relative path"));
+            }
             "volume-subpath" => mount["volume"]["subpath"] = value.into(),
             "volume-label" => mount["volume"]["labels"][pair(value).0] = pair(value).1.into(),
             "volume-driver" => settings["driver"] = value.into(),

@@ -10,9 +10,10 @@
 
 use super::args::{CreateVolumeArgs, InspectArgs, RemoveArgs};
 use super::containers::Containers;
-use super::filters::{Filter, ListFlags, joined};
+use super::filters::{Filter, ListFlags, PruneFlags};
 use super::host::{Host, PROJECT};
 use super::output::{print_documents, remove_each};
+use super::projects::is_confirmed;
 use super::translate::pair;
 use crate::binds;
 use crate::commands::down::delete_claims;
@@ -20,11 +21,10 @@ use crate::mounted_volumes;
 use crate::names::check_name;
 use crate::names::random_id;
 use crate::objects::ensure_namespace;
-use crate::ports::Forwarded;
 use crate::readable::{Search, unless_denied};
 use crate::session::{Session, label};
 use crate::state::{Workload, pod_of};
-use crate::table::{Columns, DOCKER_LAYOUT};
+use crate::table::{Columns, DOCKER_LAYOUT, joined};
 use crate::volume_names::{self, holds, name_of};
 use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE, SELECTED_NODE};
 use rkube_api::kinds;
@@ -57,7 +57,7 @@ struct Row {
 }
 
 /// The claims among which a command finds `volumes`.
-async fn visible_claims(host: &Host, volumes: &[&str]) -> Result<Vec<Value>> {
+pub async fn visible_claims(host: &Host, volumes: &[&str]) -> Result<Vec<Value>> {
     let session = host.session().await?;
     if host.is_chosen {
         return volume_names::claims_of(&session).await;
@@ -92,8 +92,11 @@ fn external(volumes: &Map<String, Value>) -> Vec<&str> {
     entries.map(|(volume, _)| volume.as_str()).collect()
 }
 
-/// The host on which a container can mount the existing ones among its volumes.
-pub async fn host_with(home: &Host, volumes: &Map<String, Value>) -> Result<Host> {
+/// The namespace that has the existing ones among a container's volumes, and a phrase for the first of them.
+pub async fn namespace_with(
+    home: &Host,
+    volumes: &Map<String, Value>,
+) -> Result<Option<(String, String)>> {
     let volumes = external(volumes);
     let claims =
         if volumes.is_empty() { Vec::new() } else { visible_claims(home, &volumes).await? };
@@ -110,27 +113,33 @@ pub async fn host_with(home: &Host, volumes: &Map<String, Value>) -> Result<Host
             )));
         }
     }
-    let host = home.visit(first.map_or(home.namespace(), |(_, claim)| namespace(claim)));
-    if let Some((volume, _)) = first
-        && host.home.is_some()
-    {
-        home.ctx.io.note(format!(
-            "The container runs in the namespace {}, which has the volume {volume}.",
-            host.namespace()
-        ));
-    }
-    Ok(host)
+    Ok(first.map(|(volume, claim)| (namespace(claim).to_owned(), format!("the volume {volume}"))))
 }
 
 fn no_such_volume(volume: &str) -> Error {
     Error::msg(format!("No such volume: {volume}"))
 }
 
-fn user_labels(claim: &Value) -> BTreeMap<String, String> {
+fn labels_of(claim: &Value) -> BTreeMap<String, String> {
     let is_of_rkube =
         |key: &str| key.split_once('/').is_some_and(|(domain, _)| domain.ends_with("rkube.dev"));
     let given = fields(&claim["metadata"]["labels"]).filter(|(key, _)| !is_of_rkube(key));
-    given.map(|(key, value)| (key.clone(), text(value).to_owned())).collect()
+    let mut all =
+        BTreeMap::from_iter(given.map(|(key, value)| (key.clone(), text(value).to_owned())));
+    let is_named = label(claim, labels::VOLUME) == Some(labels::NAMED);
+    if is_named && let Some(project) = volume_names::project_of(claim) {
+        let volume = name_of(claim).unwrap_or_default();
+        // The label is a hash of a name that is no DNS label, and the volume's name normally starts with the real one.
+        let mut parts =
+            volume.match_indices('_').map(|(end, _)| (&volume[..end], &volume[end + 1..]));
+        let named = parts.find(|(prefix, _)| names::label_value(prefix) == project);
+        all.insert(
+            labels::DOCKER_PROJECT.into(),
+            named.map_or(project, |(project, _)| project).into(),
+        );
+        all.extend(named.map(|(_, key)| ("com.docker.compose.volume".into(), key.into())));
+    }
+    all
 }
 
 /// Creates the missing ones among a container's external volumes, and sets the names of their claims.
@@ -228,7 +237,7 @@ async fn users(host: &Host, namespace: &str) -> Result<BTreeMap<String, String>>
         };
         // The Job of a scheduled run has no record.
         for workload in objects.iter().filter_map(|object| Workload::new(object).ok()) {
-            let project = label(workload.value(), labels::PROJECT).unwrap_or_default();
+            let project = workload.project();
             let container =
                 workload.container_name(project, workload.owner(), *workload.numbers().start());
             let user = format!("the container {}", printable(&container));
@@ -253,7 +262,7 @@ pub async fn ls(host: &Host, args: &ListFlags) -> Result<()> {
     let mut rows = Vec::new();
     for claim in &claims {
         let Some(volume) = name_of(claim) else { continue };
-        let labels = user_labels(claim);
+        let labels = labels_of(claim);
         let matches = |filter: &Filter| match filter.key.as_str() {
             "name" => filter.matches_name(volume),
             "label" => filter.matches_labels(&labels),
@@ -288,7 +297,7 @@ pub async fn describe(host: &Host, volume: &str) -> Result<Option<Value>> {
     Ok(Some(json!({
         "CreatedAt": claim["metadata"]["creationTimestamp"],
         "Driver": "local",
-        "Labels": user_labels(claim),
+        "Labels": labels_of(claim),
         "Mountpoint": bound.as_ref().map_or("", |bound| text(&bound["spec"]["local"]["path"])),
         "Name": volume,
         "Options": null,
@@ -316,19 +325,41 @@ pub async fn rm(host: &Host, args: &RemoveArgs) -> Result<()> {
 /// Keeps `docker volume rm $(docker volume ls -q)` from deleting the data of a site's projects and of other users.
 async fn confirm_removal(host: &Host, volume: &str, claim: &Value) -> Result<()> {
     let is_own = namespace(claim) == host.namespace() && volume_names::project_of(claim).is_none();
-    if host.is_chosen || is_own || Forwarded::read(&host.session().await?).await?.is_of_trial() {
-        return Ok(());
-    }
     let described = volume_names::describe(claim);
-    let io = &host.ctx.io;
-    if io.stdin_is_terminal {
-        io.print_err(format!("The volume {volume} is {described}. Delete it? [y/N] "));
-        if matches!(io.read_line()?.trim(), "y" | "Y" | "yes") {
-            return Ok(());
-        }
+    if is_own
+        || is_confirmed(host, &format!("The volume {volume} is {described}. Delete it?")).await?
+    {
+        return Ok(());
     }
     let confirmed = command(namespace(claim), "docker volume rm {}", &[volume]);
     Err(Error::msg(format!(
         "{volume} was not removed, because it is {described}; confirm with `{confirmed}`"
     )))
+}
+
+/// Deletes the unused volumes of the user's own host: the anonymous ones, or with `all` also the named ones.
+pub async fn prune(host: &Host, flags: &PruneFlags, all: bool) -> Result<()> {
+    let kind = if all { "volumes" } else { "anonymous volumes" };
+    flags.confirm(
+        &host.ctx,
+        &format!("the {kind} of `docker run` that no container uses, with their data"),
+    )?;
+    let session = host.session().await?;
+    let users = users(host, host.namespace()).await?;
+    let mut claims = volume_names::claims_of(&session).await?;
+    claims.retain(|claim| {
+        let is_anonymous = label(claim, labels::VOLUME) == Some(labels::DANGLING);
+        let is_own = name_of(claim).is_some() && volume_names::project_of(claim).is_none();
+        let created = text(&claim["metadata"]["creationTimestamp"]).parse().ok();
+        is_own
+            && (all || is_anonymous)
+            && !users.contains_key(name(claim))
+            && flags.selects(&labels_of(claim), created)
+    });
+    delete_claims(&session, &Vec::from_iter(&claims)).await?;
+    claims
+        .iter()
+        .filter_map(name_of)
+        .for_each(|volume| host.ctx.io.line(format!("Deleted: {}", printable(volume))));
+    Ok(())
 }

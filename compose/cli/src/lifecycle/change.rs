@@ -98,8 +98,13 @@ impl Lifecycle<'_> {
     pub(super) async fn execute(&self, step: &Step) -> Result<OwnedWorkload> {
         let uninterrupted = self.session.replacements.read().await;
         self.remove_all(&step.displaced).await?;
+        let before = self.live(step.workload.name())?;
         let live = self.write(step).await?;
         drop(uninterrupted);
+        let has_fewer_replicas = before.is_some_and(|before| before.replicas() > live.replicas());
+        if step.keeps_pods() && has_fewer_replicas && !live.is_global() {
+            self.await_surplus(&live).await?;
+        }
         let stops_first = live.has_controller_for_updates() && !live.is_rolling();
         // An earlier command may have ended during the replacement.
         let has_predecessors =
@@ -154,7 +159,7 @@ impl Lifecycle<'_> {
         if !step.keeps_pods() {
             return Ok(false);
         }
-        let is_spent = self.tracker.read(|snapshot| {
+        let is_spent = self.view(&step.workload).read(|snapshot| {
             snapshot.workload(step.workload.name()).is_some_and(|live| snapshot.is_spent(live))
         })?;
         Ok(!is_spent)
@@ -200,11 +205,22 @@ impl Lifecycle<'_> {
                 ..desired
             });
         }
-        let needs_run = step.action == Action::Restart || old.stopped || container.is_idle();
+        self.control_for_run(container, desired, step.action == Action::Restart)
+    }
+
+    /// The control with the settings of `desired` that makes a container run.
+    pub(super) fn control_for_run(
+        &self,
+        container: &Container<'_>,
+        desired: Control,
+        is_restart: bool,
+    ) -> Option<Control> {
+        let old = container.control().unwrap_or_default();
+        let needs_run = is_restart || old.stopped || container.is_idle();
         let next = u32::try_from(container.attempt()).ok()?.saturating_add(1);
         let from = if needs_run && container.id().is_some() { next } else { old.from };
         let grace_seconds = if needs_run { self.grace_seconds } else { None };
-        Some(Control { from, grace_seconds, ..desired })
+        Some(Control { from, grace_seconds, stopped: false, ..desired })
     }
 
     /// Sets the number of replicas, the record and the controls of a workload.
@@ -213,8 +229,8 @@ impl Lifecycle<'_> {
         let mut spec = live.scaled_spec(desired.replicas());
         if step.starts.is_empty() && live.is_suspended() {
             spec = json!({});
-        } else if !live.is_job() {
-            self.order_deletions(live, desired).await?;
+        } else {
+            self.prepare_deletions(live, desired).await?;
         }
         let mut annotations = json!({labels::RECORD: json!(desired.record).to_string()});
         for service in &desired.record.services {
@@ -228,12 +244,14 @@ impl Lifecycle<'_> {
         })
     }
 
-    /// Deletes a Deployment's terminated pods, and marks its last replicas for removal first, as in Docker.
-    async fn order_deletions(&self, live: &OwnedWorkload, desired: &OwnedWorkload) -> Result<()> {
-        let mut ended = self.pods(live)?;
-        ended.retain(is_terminal);
-        self.delete_and_wait(&ended).await?;
-        let surplus = self.tracker.read(|snapshot| {
+    /// Deletes a Deployment's terminated pods, and marks the last replicas for removal first, as in Docker.
+    async fn prepare_deletions(&self, live: &OwnedWorkload, desired: &OwnedWorkload) -> Result<()> {
+        if !live.is_job() {
+            let mut ended = self.pods(live)?;
+            ended.retain(is_terminal);
+            self.delete_and_wait(&ended).await?;
+        }
+        let surplus = self.view(live).read(|snapshot| {
             if live.is_global() {
                 return Vec::new();
             }
@@ -241,7 +259,9 @@ impl Lifecycle<'_> {
             surplus.retain(|container| !desired.numbers().contains(&container.number));
             Vec::from_iter(surplus.iter().filter_map(|container| container.active_pod().cloned()))
         })?;
-        let patch = json!({"metadata": {"annotations": {DELETION_COST: "-1"}}});
+        let grace_seconds = self.grace_seconds.map(|seconds| seconds.to_string());
+        let annotations = json!({DELETION_COST: "-1", GRACE_SECONDS: grace_seconds});
+        let patch = json!({"metadata": {"annotations": annotations}});
         try_join_all(surplus.iter().map(|pod| self.session.patch(pod, patch.clone())))
             .await
             .map(drop)

@@ -60,7 +60,11 @@ impl Lifecycle<'_> {
             self.report(&live, None, &if live.is_suspended() { "Created".into() } else { next() });
             return Ok(live);
         }
-        let previous = self.tracker.read(|snapshot| update::previous(snapshot, step))?;
+        if step.action == Action::Restart {
+            self.report(&step.workload, Some(&step.starts), "Restarting");
+        }
+        let previous =
+            self.view(&step.workload).read(|snapshot| update::previous(snapshot, step))?;
         let mut live = self.execute(step).await?;
         if let Some(previous) = previous {
             live = self.supervise(&previous, live).await?;
@@ -108,7 +112,7 @@ impl Lifecycle<'_> {
                 Err(Error::Message(cause)) => {
                     let dependent = &dependent.owner().name;
                     return Err(Error::msg(format!(
-                        "a dependency of service {dependent:?} failed: {cause}"
+                        "service {dependent:?} was not started: dependency failed to start: {cause}"
                     )));
                 }
                 result => result?,
@@ -120,7 +124,10 @@ impl Lifecycle<'_> {
 
     fn warn_optional(&self, service: &str, error: &Error) {
         let cause = error.unprefixed();
-        self.session.ctx.io.warn(&format!("the optional dependency {service:?} failed: {cause}"));
+        self.session
+            .ctx
+            .io
+            .warn(&format!("optional dependency {service:?} failed to start: {cause}"));
     }
 
     async fn await_goal(&self, live: &OwnedWorkload, service: &str, goal: Goal) -> Result<()> {

@@ -18,14 +18,16 @@
 //! - If the process is killed during such a replacement, the workload is missing until the next `up`.
 
 mod change;
+mod hooks;
 mod launch;
 mod remove;
+mod replicas;
 mod stop;
 
 use super::session::Session;
 use super::state::{Container, OwnedWorkload, Snapshot, Workload, pod_of};
 use super::stranded::Discarded;
-use super::tracker::Tracker;
+use super::tracker::{Tracker, View};
 use futures::future::try_join_all;
 use rkube_api::extensions::kept::{self, Control};
 use rkube_api::object::{name, text, uid};
@@ -79,8 +81,12 @@ impl<'a> Lifecycle<'a> {
         }
     }
 
+    fn view<'w>(&'w self, workload: &'w OwnedWorkload) -> View<'w> {
+        self.tracker.workload(workload.name())
+    }
+
     fn live(&self, name: &str) -> Result<Option<OwnedWorkload>> {
-        self.tracker.read(|snapshot| snapshot.workload(name).map(Workload::owned))
+        self.tracker.workload(name).read(|snapshot| snapshot.workload(name).map(Workload::owned))
     }
 
     fn existing(&self, name: &str) -> Result<OwnedWorkload> {
@@ -90,7 +96,7 @@ impl<'a> Lifecycle<'a> {
 
     /// Whether a workload still exists in the same version.
     fn is_unchanged(&self, workload: &OwnedWorkload) -> Result<bool> {
-        self.tracker.read(|snapshot| {
+        self.view(workload).read(|snapshot| {
             snapshot
                 .by_uid(uid(workload.value()))
                 .is_some_and(|live| live.is_current(pod_of(workload.value())))
@@ -98,7 +104,7 @@ impl<'a> Lifecycle<'a> {
     }
 
     fn pods(&self, workload: &OwnedWorkload) -> Result<Vec<Value>> {
-        self.tracker
+        self.view(workload)
             .read(|snapshot| snapshot.pods_to_remove(workload).into_iter().cloned().collect())
     }
 
@@ -114,7 +120,11 @@ impl<'a> Lifecycle<'a> {
                 None => written["kind"] == "Pod",
             }
         };
-        self.tracker.wait_for(is_seen).await
+        self.tracker.around(written).wait_for(is_seen).await
+    }
+
+    async fn until_gone(&self, pod: &Value) -> Result<()> {
+        self.tracker.around(pod).wait_for(|snapshot| snapshot.pod(uid(pod)).is_none()).await
     }
 
     /// Writes the controls of a workload's containers where `control_of` returns a different one.
@@ -123,12 +133,13 @@ impl<'a> Lifecycle<'a> {
         workload: &OwnedWorkload,
         control_of: impl Fn(&Container<'_>) -> Option<Control>,
     ) -> Result<()> {
-        let changes = self.tracker.read(|snapshot| changes(snapshot, workload, &control_of))?;
+        let changes =
+            self.view(workload).read(|snapshot| changes(snapshot, workload, &control_of))?;
         let writes = changes.iter().map(async |(pod, key, control)| {
             let patch = json!({"metadata": {"annotations": {key: control.encode()}}});
             match self.session.patch(pod, patch).await? {
                 Some(written) => self.until_seen(&written).await,
-                None => self.tracker.wait_for(|snapshot| snapshot.pod(uid(pod)).is_none()).await,
+                None => self.until_gone(pod).await,
             }
         });
         try_join_all(writes).await.map(drop)

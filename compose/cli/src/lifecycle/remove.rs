@@ -3,6 +3,7 @@
 use super::{Lifecycle, is_idle};
 use crate::order::{Direction, in_order};
 use crate::state::{OwnedWorkload, Snapshot, is_terminal};
+use crate::tracker::View;
 use crate::{node_paths, stranded};
 use futures::future::try_join_all;
 use rkube_api::extensions::compose::workload_of;
@@ -23,10 +24,13 @@ impl Lifecycle<'_> {
         node_paths::record_before_removal(self.session, self.tracker, workloads).await?;
         in_order(workloads, Direction::DependentsFirst, async |index| {
             let workload = &workloads[index];
-            if !self.tracker.read(|snapshot| is_idle(snapshot, workload, None))? {
+            let removal = self.remove(workload);
+            if self.view(workload).read(|snapshot| is_idle(snapshot, workload, None))? {
+                removal.await?;
+            } else {
                 self.report(workload, None, "Stopping");
+                self.checking_hooks(workload, removal).await?;
             }
-            self.remove(workload).await?;
             self.report(workload, None, "Removed");
             Ok(())
         })
@@ -43,15 +47,16 @@ impl Lifecycle<'_> {
         if !workload.is_one_off() {
             let id = uid(workload.value());
             let pods = self.pods(workload)?;
-            let replaced = self.tracker.read(|snapshot| stranded::replaced(snapshot, workload))?;
+            let replaced =
+                self.view(workload).read(|snapshot| stranded::replaced(snapshot, workload))?;
             self.session
                 .delete_with(workload.value(), json!({"propagationPolicy": "Foreground"}))
                 .await?;
-            let gone = self.tracker.wait_for(|snapshot| snapshot.by_uid(id).is_none());
+            let gone = self.view(workload).wait_for(|snapshot| snapshot.by_uid(id).is_none());
             let is_of_workload = |pod: &Value| workload_of(pod) == Some(workload.name());
             tokio::select! {
                 result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), gone) => result?,
-                Err(error) = self.abandon_stranded(is_of_workload, &replaced) => return Err(error),
+                Err(error) = self.abandon_stranded(self.view(workload), is_of_workload, &replaced) => return Err(error),
             }
         }
         self.delete_pods(workload).await
@@ -64,30 +69,28 @@ impl Lifecycle<'_> {
 
     pub async fn delete_and_wait(&self, pods: &[Value]) -> Result<()> {
         self.session.delete_all(pods).await?;
-        let gone = pods.iter().map(|pod| {
-            self.or_report_overdue(
-                pod,
-                self.tracker.wait_for(move |snapshot| snapshot.pod(uid(pod)).is_none()),
-            )
+        let removals = pods.iter().map(async |pod| {
+            let is_deleted = |other: &Value| uid(other) == uid(pod);
+            let replaced = BTreeSet::new();
+            tokio::select! {
+                result = self.or_report_overdue(pod, self.until_gone(pod)) => result,
+                Err(error) = self.abandon_stranded(self.tracker.around(pod), is_deleted, &replaced) => Err(error),
+            }
         });
-        let is_deleted = |pod: &Value| pods.iter().any(|deleted| uid(deleted) == uid(pod));
-        let replaced = BTreeSet::new();
-        tokio::select! {
-            result = try_join_all(gone) => result.map(drop),
-            Err(error) = self.abandon_stranded(is_deleted, &replaced) => Err(error),
-        }
+        try_join_all(removals).await.map(drop)
     }
 
     /// Deletes the objects of terminating pods as soon as their node is unreachable. Returns only with an error, such as
     /// that of a pod that cannot be left behind. `replaced` has the UIDs of those that can in any case.
     async fn abandon_stranded(
         &self,
+        view: View<'_>,
         is_removed: impl Fn(&Value) -> bool,
         replaced: &BTreeSet<String>,
     ) -> Result<!> {
         let mut abandoned = BTreeSet::new();
         loop {
-            let next = self.tracker.until(|snapshot| {
+            let next = view.until(|snapshot| {
                 let mut pods = snapshot.pods.iter().copied();
                 let is_due = |pod: &&Value| {
                     is_removed(pod) && is_terminating(pod) && !abandoned.contains(uid(pod))
@@ -112,12 +115,28 @@ impl Lifecycle<'_> {
 
     /// Deletes the objects of the pods that were evicted from unreachable nodes. A controller would wait for them.
     pub(super) async fn abandon_evicted(&self, workload: &OwnedWorkload) -> Result<()> {
-        let replaced = self.tracker.read(|snapshot| stranded::replaced(snapshot, workload))?;
+        let replaced =
+            self.view(workload).read(|snapshot| stranded::replaced(snapshot, workload))?;
         for pod in self.pods(workload)?.iter().filter(|pod| replaced.contains(uid(pod))) {
             self.abandon(pod, &replaced).await?;
-            self.tracker.wait_for(|snapshot| snapshot.pod(uid(pod)).is_none()).await?;
+            self.until_gone(pod).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the controller has removed the pods beyond a workload's replicas, except on unreachable nodes.
+    pub(super) async fn await_surplus(&self, workload: &OwnedWorkload) -> Result<()> {
+        let has_no_surplus = |snapshot: &Snapshot<'_>| {
+            let Some(live) = snapshot.by_uid(uid(workload.value())) else { return true };
+            let mut pods = snapshot.pods_of(workload.name());
+            pods.retain(|pod| {
+                (is_terminating(pod) || !is_terminal(pod)) && !snapshot.is_stranded(pod)
+            });
+            pods.len() <= live.replicas() as usize
+        };
+        let pods = self.pods(workload)?;
+        let removed = self.view(workload).wait_for(has_no_surplus);
+        self.or_report_overdue(pods.last().unwrap_or(workload.value()), removed).await
     }
 
     /// Waits until the controller of a workload that stops first has removed the pods of its earlier versions.
@@ -133,10 +152,10 @@ impl Lifecycle<'_> {
         let pods = self.pods(workload)?;
         let is_of_workload = |pod: &Value| workload_of(pod) == Some(workload.name());
         let replaced = BTreeSet::new();
-        let gone = self.tracker.wait_for(is_gone);
+        let gone = self.view(workload).wait_for(is_gone);
         tokio::select! {
             result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), gone) => result,
-            Err(error) = self.abandon_stranded(is_of_workload, &replaced) => Err(error),
+            Err(error) = self.abandon_stranded(self.view(workload), is_of_workload, &replaced) => Err(error),
         }
     }
 }

@@ -10,6 +10,10 @@ use rkube_cli::error::{Error, Result};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
+fn of_services(only: Option<&BTreeSet<String>>) -> impl Fn(&Container<'_>) -> bool {
+    move |container| is_chosen(container.service, only)
+}
+
 impl Lifecycle<'_> {
     /// Stops the services of workloads, or those of them that are in `only`, dependents first.
     pub async fn stop_all(
@@ -19,14 +23,17 @@ impl Lifecycle<'_> {
     ) -> Result<()> {
         in_order(workloads, Direction::DependentsFirst, async |index| {
             let workload = &workloads[index];
-            if !self.tracker.read(|snapshot| is_idle(snapshot, workload, only))? {
+            let stop = self.stop(workload, only);
+            if self.view(workload).read(|snapshot| is_idle(snapshot, workload, only))? {
+                stop.await?;
+            } else {
                 self.report(workload, only, "Stopping");
+                self.checking_hooks(workload, stop).await?;
             }
-            self.stop(workload, only).await?;
             if !workload.is_one_off() && is_chosen(workload.owner(), only) {
                 ports::release(self.session, self.tracker, workload.name()).await?;
             }
-            if self.not_stopped(workload, only)?.is_empty() {
+            if self.not_stopped(workload, &of_services(only))?.is_empty() {
                 self.report(workload, only, "Stopped");
             }
             Ok(())
@@ -34,16 +41,16 @@ impl Lifecycle<'_> {
         .await?;
         let mut errors = Vec::new();
         for workload in workloads {
-            errors.extend(self.not_stopped(workload, only)?);
+            errors.extend(self.not_stopped(workload, &of_services(only))?);
         }
         Error::collect(errors)
     }
 
     /// An error for each container whose node cannot stop it now.
-    fn not_stopped(
+    pub(super) fn not_stopped(
         &self,
         workload: &OwnedWorkload,
-        only: Option<&BTreeSet<String>>,
+        is_chosen: &impl Fn(&Container<'_>) -> bool,
     ) -> Result<Vec<Error>> {
         let error = |container: &Container<'_>| {
             Error::msg(printable(&format!(
@@ -52,9 +59,9 @@ impl Lifecycle<'_> {
                 container.node()
             )))
         };
-        self.tracker.read(|snapshot| {
+        self.view(workload).read(|snapshot| {
             let mut containers = containers(snapshot, workload);
-            containers.retain(|c| is_chosen(c.service, only) && c.state() == State::Unknown);
+            containers.retain(|c| is_chosen(c) && c.state() == State::Unknown);
             containers.iter().map(error).collect()
         })
     }
@@ -82,7 +89,16 @@ impl Lifecycle<'_> {
         if workload.has_schedule() {
             return self.end_runs(workload).await;
         }
-        let stopping = self.stop_containers(workload, only);
+        self.stop_containers(workload, &of_services(only)).await
+    }
+
+    /// Stops containers through the controls of their pods.
+    pub(super) async fn stop_containers(
+        &self,
+        workload: &OwnedWorkload,
+        is_chosen: &impl Fn(&Container<'_>) -> bool,
+    ) -> Result<()> {
+        let stopping = self.keep_stopping(workload, is_chosen);
         let pods = self.pods(workload)?;
         self.or_report_overdue(pods.first().unwrap_or(workload.value()), stopping).await
     }
@@ -92,7 +108,7 @@ impl Lifecycle<'_> {
         let active = |snapshot: &Snapshot<'_>| {
             Vec::from_iter(schedule::active_runs(snapshot, cron_job.value()).into_iter().cloned())
         };
-        let jobs = self.tracker.read(active)?;
+        let jobs = self.view(cron_job).read(active)?;
         for job in &jobs {
             self.session.delete_with(job, json!({"propagationPolicy": "Background"})).await?;
         }
@@ -103,7 +119,7 @@ impl Lifecycle<'_> {
             let grace_seconds = self.grace_seconds.map(|seconds| seconds.max(1));
             self.session.delete_with(pod, json!({"gracePeriodSeconds": grace_seconds})).await?;
         }
-        let ended = self.tracker.wait_for(|snapshot| {
+        let ended = self.view(cron_job).wait_for(|snapshot| {
             snapshot
                 .pods_of(cron_job.name())
                 .into_iter()
@@ -113,16 +129,16 @@ impl Lifecycle<'_> {
     }
 
     /// Writes the controls of a workload's pods, and again for each new pod, until the containers are idle or stranded.
-    async fn stop_containers(
+    async fn keep_stopping(
         &self,
         workload: &OwnedWorkload,
-        only: Option<&BTreeSet<String>>,
+        is_chosen: &impl Fn(&Container<'_>) -> bool,
     ) -> Result<()> {
         loop {
             let is_forced = self.force.is_cancelled();
             let grace_seconds = if is_forced { Some(0) } else { self.grace_seconds };
             let stopped = |container: &Container<'_>| {
-                if !is_chosen(container.service, only) {
+                if !is_chosen(container) {
                     return None;
                 }
                 let old = container.control().unwrap_or_default();
@@ -132,13 +148,13 @@ impl Lifecycle<'_> {
                 Some(Control { stopped: true, grace_seconds: shortest, ..old })
             };
             self.write_controls(workload, stopped).await?;
-            let is_done = self.tracker.until(|snapshot| {
+            let is_done = self.view(workload).until(|snapshot| {
                 let needs_write = !changes(snapshot, workload, &stopped).is_empty();
                 if needs_write {
                     return Some(false);
                 }
                 let mut chosen = containers(snapshot, workload);
-                chosen.retain(|container| is_chosen(container.service, only));
+                chosen.retain(is_chosen);
                 chosen
                     .iter()
                     .all(|container| container.is_idle() || container.is_stranded)

@@ -6,14 +6,14 @@ use super::{Rollout, confirm, data, drift, orphans, pull_secrets, update};
 use crate::commands::down::anonymous_volumes;
 use crate::release::{self, Contents, Draft, changes, commit_of};
 use crate::state::OwnedWorkload;
-use crate::{node_paths, objects};
+use crate::{node_paths, objects, ports};
 use rkube_api::extensions::compose::releases::Outcome;
 use rkube_api::object::name;
 use rkube_api::release::Release;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::Upload;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Rollout<'_> {
     pub(super) async fn complete_and_check(&mut self) -> Result<()> {
@@ -43,6 +43,7 @@ impl Rollout<'_> {
         })??;
         self.tracker.read(|snapshot| work.removals.assign(snapshot, &mut work.steps))?;
         self.check_removals(&live)?;
+        self.check_alternatives(&live)?;
         self.plan_pull_secrets(&live).await?;
         self.plan_release(&services).await
     }
@@ -75,6 +76,38 @@ impl Rollout<'_> {
         };
         let starts = if request.no_start { &BTreeSet::new() } else { &request.services };
         self.tracker.read(|snapshot| decide::steps(snapshot, planned, recreate, starts))
+    }
+
+    /// Rejects the names and the ports that containers have about which the rollout does not decide.
+    fn check_alternatives(&mut self, live: &[OwnedWorkload]) -> Result<()> {
+        let work = &self.work;
+        let is_covered = |workload: &str| work.covers(&self.tracker, workload);
+        let staying = live.iter().filter(|workload| !is_covered(workload.name()));
+        let staying = staying.flat_map(|workload| &workload.record.services);
+        let owners = BTreeMap::from_iter(
+            staying.filter_map(|service| Some((service.container_name.as_ref()?, &service.name))),
+        );
+        for service in work.planned.workloads.iter().flat_map(|workload| &workload.record.services)
+        {
+            if let Some(name) = &service.container_name
+                && let Some(owner) = owners.get(name).filter(|owner| ***owner != service.name)
+            {
+                return Err(Error::msg(format!(
+                    "container name {name:?} is already in use by service {owner:?}; remove that with `rkubectl compose rm -s`"
+                )));
+            }
+        }
+        let started = work.steps.iter().filter(|step| !step.starts.is_empty());
+        let started = Vec::from_iter(started.map(|step| step.workload.clone()));
+        let covered = BTreeSet::from_iter(
+            live.iter().map(OwnedWorkload::name).filter(|name| is_covered(name)),
+        );
+        self.work.yielding = self.tracker.read(|snapshot| {
+            ports::check_within_project(snapshot, &self.session.project, &started, |name| {
+                covered.contains(name)
+            })
+        })??;
+        Ok(())
     }
 
     /// Rejects the rollout if an unreachable node keeps it from removing a workload.

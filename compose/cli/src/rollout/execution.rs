@@ -2,6 +2,7 @@
 
 use super::data::SUPERSEDED;
 use super::decide::{Action, counterpart, reference, references_in};
+use super::removals::Removals;
 use super::{Rollout, Work, backups, classes, traffic, volumes};
 use crate::commands::down::{delete_volumes, retire_volumes, warn_about_orphans};
 use crate::lock::{self, Hold, interruptible};
@@ -52,7 +53,8 @@ impl Rollout<'_> {
         let began = Instant::now();
         let mut release = None;
         if self.work.files.is_none_or(|files| !files.project.is_enabled("COMPOSE_IGNORE_ORPHANS")) {
-            warn_about_orphans(session, &self.work.removals.staying_orphans);
+            let Removals { staying_orphans, staying_one_offs, .. } = &self.work.removals;
+            warn_about_orphans(session, &[&staying_orphans[..], staying_one_offs].concat());
         }
         let changes = Box::pin(self.change(hold.as_ref(), began, &mut release));
         let changed = lock::protect(session, hold.as_ref(), changes).await;
@@ -130,6 +132,9 @@ impl Rollout<'_> {
         let discarded = Vec::from_iter(retired.iter().copied().chain(&work.renewed));
         let lifecycle = self.lifecycle().discarding(&discarded);
         let mut existing = work.existing.clone();
+        if !work.removals.one_offs.is_empty() {
+            lifecycle.remove_all(&work.removals.one_offs).await?;
+        }
         if work.has_changes {
             lifecycle
                 .within_timeout(&[], work.request.wait, began, self.await_migrations(&removed))
@@ -200,7 +205,7 @@ impl Rollout<'_> {
                 .services
                 .iter()
                 .any(|service| awaited.contains(service.name.as_str()));
-            if !is_awaited || !self.tracker.read(runs)? {
+            if !is_awaited || !self.tracker.workload(migration.name()).read(runs)? {
                 continue;
             }
             if closure(vec![migration.clone()], &live, depends_on)
@@ -224,6 +229,9 @@ impl Rollout<'_> {
         let tracker = &self.tracker;
         let work = &self.work;
         work.placement.record(session).await?;
+        for workload in &work.yielding {
+            ports::release(session, tracker, workload).await?;
+        }
         volumes::adopt(session, &work.adopted).await?;
         if let Some(files) = work.files {
             mounted_volumes::reserve(session, &files.model).await?;

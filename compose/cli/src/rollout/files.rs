@@ -11,10 +11,11 @@ use crate::commands::images::{self, Obtained};
 use crate::objects::{self, Namespace, SUPPORTING_KINDS};
 use crate::project::Checked;
 use crate::session::{Session, label};
-use crate::state::{OwnedWorkload, Snapshot};
+use crate::state::{OwnedWorkload, Snapshot, Workload, is_at_rest};
 use crate::tracker::Tracker;
 use crate::{binds, node_paths, ports, volume_names};
 use rkube_api::claims::SELECTED_NODE;
+use rkube_api::extensions::temporary::TEMPORARY;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name};
 use rkube_api::release::Release;
@@ -140,6 +141,7 @@ pub async fn prepare<'a>(
         None => images::obtain(session, checked, &needed, &live, request.images).await?,
     };
     inputs.images = images.by_service.clone();
+    inputs.volume_images = images.of_volumes.clone();
     let mut planned = Planned::new(session, checked, &inputs, run)?;
     let renewed =
         tracker.read(|snapshot| renewed_volumes(snapshot, request, &planned, &existing))?;
@@ -153,6 +155,12 @@ pub async fn prepare<'a>(
     {
         session.ctx.io.warn(&warning.to_string());
     }
+    let mut removals = removals(checked, request, &planned, &live);
+    if removes_orphans(checked, request) {
+        removals.one_offs = tracker.read(exited_one_offs)?;
+    } else if !request.is_addition {
+        removals.staying_one_offs = tracker.read(exited_one_offs)?;
+    }
     let work = Work {
         files: Some(checked),
         request: request.clone(),
@@ -160,7 +168,7 @@ pub async fn prepare<'a>(
             && run.is_none(),
         lacks_namespace: namespace == Namespace::Missing,
         unbound: classes::check(session, &planned.supporting, &existing).await?,
-        removals: removals(checked, request, &planned, &live),
+        removals,
         existing,
         switched,
         adopted,
@@ -198,6 +206,18 @@ fn renewed_volumes(
     claims.filter(|claim| !still_used.contains(&reference(claim))).cloned().collect()
 }
 
+fn removes_orphans(checked: &Checked, request: &Request) -> bool {
+    request.remove_orphans || checked.project.is_enabled("COMPOSE_REMOVE_ORPHANS")
+}
+
+fn exited_one_offs(snapshot: &Snapshot<'_>) -> Vec<OwnedWorkload> {
+    // Its command or the cluster removes that of `run --rm`.
+    let lasting =
+        snapshot.one_offs.iter().filter(|pod| find_annotation(pod.value(), TEMPORARY).is_none());
+    let exited = lasting.filter(|pod| is_at_rest(pod.value()));
+    exited.map(Workload::owned).collect()
+}
+
 /// Sorts the `live` workloads that the plan lacks.
 fn removals(
     checked: &Checked,
@@ -209,8 +229,7 @@ fn removals(
     if request.is_addition {
         return removals;
     }
-    let removes_orphans =
-        request.remove_orphans || checked.project.is_enabled("COMPOSE_REMOVE_ORPHANS");
+    let removes_orphans = removes_orphans(checked, request);
     for workload in live.iter().filter(|workload| !workload.is_among(&planned.workloads)).cloned() {
         let is_defined =
             workload.record.services.iter().any(|service| checked.defines(&service.name));

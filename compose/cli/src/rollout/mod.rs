@@ -132,6 +132,8 @@ pub struct Work<'a> {
     pub planned: Planned,
     pub steps: Vec<Step>,
     removals: Removals,
+    /// The workloads that have exited, and whose ports others take.
+    yielding: BTreeSet<String>,
     traffic: Traffic,
     /// Whether it writes anything.
     has_changes: bool,
@@ -161,8 +163,12 @@ impl Work<'_> {
             .iter()
             .chain(removed)
             .any(|concerned| concerned.name() == workload);
-        let is_gone =
-            || tracker.read(|snapshot| snapshot.workload(workload).is_none()).unwrap_or(false);
+        let is_gone = || {
+            tracker
+                .workload(workload)
+                .read(|snapshot| snapshot.workloads.is_empty())
+                .unwrap_or(false)
+        };
         !self.request.is_addition && (is_concerned || is_gone())
     }
 

@@ -73,7 +73,7 @@ pub async fn rollback<'a>(
         revived: existing.iter().filter(is_revived).cloned().collect(),
         existing,
         images,
-        removals: Removals { obsolete, orphans, staying_orphans: Vec::new() },
+        removals: Removals { obsolete, orphans, ..Removals::default() },
         planned: planned(workloads, supporting),
         commit: target.commit,
         rollback_to: Some(target.number),

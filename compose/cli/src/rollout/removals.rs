@@ -12,6 +12,10 @@ pub struct Removals {
     /// The orphans to remove. They serve until a step needs their data or ports, or else until all steps have succeeded.
     pub orphans: Vec<OwnedWorkload>,
     pub staying_orphans: Vec<OwnedWorkload>,
+    /// The one-off pods that have exited, with `--remove-orphans`. They are no part of a release.
+    pub one_offs: Vec<OwnedWorkload>,
+    /// The same without that flag.
+    pub staying_one_offs: Vec<OwnedWorkload>,
 }
 
 impl Removals {

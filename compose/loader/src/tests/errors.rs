@@ -87,10 +87,6 @@ fn invalid_project_is_reported_with_line() {
             "services:\n  a: {image: a, links: [b]}\n  b: {image: a, pid: 'service:a'}",
             "3: dependency cycle detected: a -> b -> a",
         ),
-        (
-            "services:\n  a: {image: a, container_name: one}\n  b: {image: a, container_name: one}",
-            r#"3: services.b: container name "one" is already in use by service "a""#,
-        ),
     ] {
         assert_eq!(error(&[("compose.yaml", text)]), format!("compose.yaml:{expected}"));
     }

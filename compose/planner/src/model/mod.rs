@@ -18,6 +18,7 @@ use route::Route;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::OnceLock;
 
 /// The sockets of container engines, which no node has.
 const ENGINE_SOCKETS: [&str; 4] =
@@ -50,6 +51,9 @@ pub struct Model {
     /// What the built-in proxy serves.
     #[serde(skip)]
     pub(crate) routes: Vec<Route>,
+    /// The services that run in the pod of another one.
+    #[serde(skip)]
+    without_pod: OnceLock<Vec<String>>,
 }
 
 /// A top-level network.
@@ -183,7 +187,13 @@ impl Model {
 
     /// The services in the pod of `owner`, which comes first.
     pub fn pod_members<'a>(&'a self, owner: &'a str) -> Vec<&'a str> {
-        let others = self.services.keys().map(String::as_str);
+        let without_pod = self.without_pod.get_or_init(|| {
+            let joins = |name: &&String| {
+                matches!(self.services[*name].network_mode(), NetworkMode::Service(_))
+            };
+            self.services.keys().filter(joins).cloned().collect()
+        });
+        let others = without_pod.iter().map(String::as_str);
         let others = others.filter(|name| *name != owner && self.pod_owner(name) == owner);
         std::iter::once(owner).chain(others).collect()
     }
@@ -230,8 +240,9 @@ impl Model {
         self.all_services().flat_map(move |(service, definition)| {
             definition.volumes.iter().filter_map(move |mount| {
                 let path = self.bind_source(mount)?;
-                let create =
-                    mount.bind.as_ref().is_some_and(|bind| bind.create_host_path != Some(false));
+                let is_refused =
+                    mount.bind.as_ref().is_some_and(|bind| bind.create_host_path == Some(false));
+                let create = mount.kind == MountKind::Bind && !is_refused;
                 Some(BindSource { service, path, read_only: mount.read_only, create })
             })
         })

@@ -150,12 +150,27 @@ fn overlapping_ports_are_rejected() {
     let text = |port: &str| {
         web("ports: ['127.0.0.1:80:80']") + &format!("  zoo: {{image: a, ports: ['{port}']}}\n")
     };
-    assert!(
-        rejections(&text("80:81"))[0]
-            .contains("zoo.ports.0: the service \"web\" also publishes port 80/tcp")
-    );
+    let together = crate::plan(&load(&text("80:81")), &Inputs::default()).unwrap_err();
+    let expected = "zoo.ports.0: the service \"web\" also publishes port 80/tcp";
+    assert!(together.to_string().contains(expected), "{together}");
+    let alone = Inputs { services: Some(["zoo".into()].into()), ..Inputs::default() };
+    assert_eq!(planned_with(&text("80:81"), &alone).services[0].record.ports.len(), 1);
     planned(&text("80:81/udp"));
     planned(&text("127.0.0.2:80:81"));
+}
+
+#[test]
+fn only_the_problems_of_selected_services_and_of_routes_are_rejected() {
+    let plan = |other: &str, selected: &[&str]| {
+        let text = web("container_name: one") + &format!("  zoo: {{image: a, {other}}}\n");
+        let services = Some(selected.iter().map(ToString::to_string).collect());
+        crate::plan(&load(&text), &Inputs { services, ..Inputs::default() }).map(drop)
+    };
+    for other in ["container_name: one", "storage_opt: {size: 1G}"] {
+        assert_eq!(plan(other, &["web"]), Ok(()));
+        assert!(plan(other, &["web", "zoo"]).is_err(), "{other}");
+    }
+    assert!(plan("x-rkube: {domains: ['not a host'], port: 80}", &["web"]).is_err());
 }
 
 fn with_network_option(option: &str) -> String {

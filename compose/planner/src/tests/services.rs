@@ -64,7 +64,7 @@ fn scale_overrides_the_file_and_is_recorded() {
     assert_eq!([&job["spec"]["completions"], &job["spec"]["parallelism"]], [4, 4]);
     let record =
         WorkloadRecord::parse(job["metadata"]["annotations"][labels::RECORD].as_str().unwrap());
-    assert_eq!(record, Ok(WorkloadRecord::new(4, vec![plan.services[0].record.clone()])));
+    assert_eq!(record, Ok(WorkloadRecord::new("shop", 4, vec![plan.services[0].record.clone()])));
     assert!(WorkloadRecord::parse(r#"{"version": 2}"#).unwrap_err().contains("upgrade"));
     let unknown = Inputs { scale: [("db".into(), 4)].into(), ..Inputs::default() };
     assert!(crate::plan(&load(&web("")), &unknown).is_err());

@@ -92,11 +92,14 @@ impl Job {
             tracing::warn!(error = format!("{error:#}"), "failed to update the cgroup of the pod");
         }
         // The grace period of a terminating pod applies however long the hook would take.
-        self.terminating.run_until_cancelled(self.post_start(spec, &id)).await;
+        let hook_failure = self.terminating.run_until_cancelled(self.post_start(spec, &id)).await;
         let found = self.inspect(&id, spec).await;
         let mut container =
             found.ok_or_else(|| fail("RunContainerError", anyhow!("container {id} is gone")))?;
         container.sandbox.clone_from(&sandbox.id);
+        if let Some(message) = hook_failure.flatten() {
+            container.message = message;
+        }
         Ok(Some(container))
     }
 
@@ -261,21 +264,19 @@ impl Job {
         }
     }
 
-    /// A failed hook stops the container; its restart follows the pod's policy.
-    async fn post_start(&self, spec: &Container, id: &str) {
-        let Some(hook) = lifecycle::post_start(spec) else { return };
+    /// A failed hook stops the container; its restart follows the pod's policy. Returns the message about that.
+    async fn post_start(&self, spec: &Container, id: &str) -> Option<String> {
+        let hook = lifecycle::post_start(spec)?;
         let place = self.place();
         let ip = place.pod_ips.first().cloned().unwrap_or_default();
         let prober = &self.context.prober;
         let ran =
             lifecycle::run(prober, hook, spec, id, &ip, lifecycle::DEFAULT_HOOK_TIMEOUT).await;
-        if let Err(error) = ran {
-            let message = format!("PostStartHook failed: {error:#}");
-            self.container_event(spec, EventType::Warning, "FailedPostStartHook", &message);
-            let message = format!("FailedPostStartHook: Container {}", spec.name);
-            self.container_event(spec, EventType::Normal, "Killing", &message);
-            self.stop_until_exited(id, spec, after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS))
-                .await;
-        }
+        let failure = format!("PostStartHook failed: {:#}", ran.err()?);
+        self.container_event(spec, EventType::Warning, "FailedPostStartHook", &failure);
+        let message = format!("FailedPostStartHook: Container {}", spec.name);
+        self.container_event(spec, EventType::Normal, "Killing", &message);
+        self.stop_until_exited(id, spec, after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS)).await;
+        Some(failure)
     }
 }

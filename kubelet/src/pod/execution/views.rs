@@ -1,6 +1,6 @@
 //! Builds a container's mounts and block devices from its volumes and the pod's own files.
 
-use crate::pod::spec::env::{Env, expand};
+use crate::pod::spec::env::{Env, expand, is_docker_container};
 use crate::pod::spec::start::{TERMINATION_LOG, message_file};
 use crate::pod::volumes::{device_path, mount_sub_path, source_path};
 use anyhow::{Context as _, Result, anyhow};
@@ -9,7 +9,10 @@ use rkube_cri::config::{Device, Mount, MountPropagation};
 use std::fs;
 use std::path::Path;
 
-/// All mounts of a container: its volumes, the pod's hosts file and the termination message file.
+/// The file by which programs recognize a container of Docker.
+const DOCKER_MARKER: &str = "/.dockerenv";
+
+/// All mounts of a container: its volumes, the pod's hosts file, the termination message file and Docker's marker.
 ///
 /// # Errors
 /// Names the volume or path that cannot be mounted.
@@ -24,6 +27,11 @@ pub fn mounts(
     let is_taken = |mounts: &[Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
     if !is_taken(&mounts, "/etc/hosts") {
         mounts.push(file_mount(&pod_dir.join("etc-hosts"), "/etc/hosts"));
+    }
+    if is_docker_container(pod) && !is_taken(&mounts, DOCKER_MARKER) {
+        let file = pod_dir.join("dockerenv");
+        fs::write(&file, "").with_context(|| format!("failed to create {}", file.display()))?;
+        mounts.push(Mount { readonly: true, ..file_mount(&file, DOCKER_MARKER) });
     }
     let message = container.termination_message_path.as_deref().unwrap_or(TERMINATION_LOG);
     if !message.is_empty() && !is_taken(&mounts, message) {

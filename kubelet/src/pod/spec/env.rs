@@ -5,6 +5,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ObjectFieldSelector, Pod, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use rkube_api::extensions::compose;
 use rkube_api::uri::authority;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -48,6 +49,15 @@ pub struct Placement {
     pub node_storage: i64,
 }
 
+/// The variable that the Job controller adds.
+const JOB_INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
+
+/// Whether a pod is one of Compose that cannot use the API. Frameworks must not conclude that they run in Kubernetes.
+pub fn is_docker_container(pod: &Pod) -> bool {
+    let token = pod.spec.as_ref().and_then(|spec| spec.automount_service_account_token);
+    pod.labels().contains_key(compose::PROJECT) && token == Some(false)
+}
+
 /// Builds a container's environment from Service variables, `envFrom` and `env`.
 ///
 /// # Errors
@@ -62,11 +72,16 @@ pub async fn environment(
 ) -> Result<Env> {
     let mut env = Env::default();
     let links = pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
+    let is_docker = is_docker_container(pod);
+    let services = if is_docker { &[] } else { services };
     for (name, value) in service_variables(services, &pod.namespace().unwrap_or_default(), links) {
         env.set(&name, value);
     }
     from_objects(&mut env, pod, container, objects).await?;
     for variable in container.env.iter().flatten() {
+        if is_docker && variable.name == JOB_INDEX_VARIABLE {
+            continue;
+        }
         let value = match (&variable.value, &variable.value_from) {
             (_, Some(EnvVarSource { file_key_ref: Some(from), .. })) => {
                 env_file::value(pod_dir, from)?

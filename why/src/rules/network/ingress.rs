@@ -100,14 +100,7 @@ fn class(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress, diagnosis: &m
 
 /// The Ingresses that the nodes serve and that can affect this one, including itself.
 fn neighbors(cluster: &Cluster<'_>, object: &Value) -> Vec<Ingress> {
-    fn hosts(object: &Value) -> impl Iterator<Item = &str> {
-        let fallback = object["spec"]["defaultBackend"].is_object().then_some("");
-        list(&object["spec"]["rules"]).iter().map(|rule| text(&rule["host"])).chain(fallback)
-    }
-    let all = cluster.quietly(|| cluster.list(kinds::INGRESS, ""));
-    let all = all.or_else(|| cluster.list(kinds::INGRESS, namespace(object))).unwrap_or_default();
-    let own = BTreeSet::from_iter(hosts(object));
-    let sharing = all.iter().filter(|other| hosts(other).any(|host| own.contains(host)));
+    let sharing = cluster.ingresses_sharing_hosts(object).into_iter();
     let served = sharing.filter(|other| is_served_by_nodes(cluster, other));
     served.flat_map(Ingress::deserialize).collect()
 }
