@@ -33,6 +33,7 @@ pub mod registry;
 pub mod release;
 pub mod schema;
 pub mod selector;
+mod shared_regex;
 pub mod shell;
 pub mod size;
 pub mod sysctl;

@@ -10,6 +10,7 @@ use regex::Regex;
 use serde_json::Value;
 use std::borrow::Cow;
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// The memory limit of one compiled regular expression on each node, in bytes.
 const MAX_REGEX_SIZE: usize = 256 << 10;
@@ -40,7 +41,7 @@ pub(super) enum PathMatch {
 #[derive(Clone, Debug)]
 pub(super) struct Text {
     written: String,
-    regex: Option<Regex>,
+    regex: Option<Arc<Regex>>,
 }
 
 impl PartialEq for Text {
@@ -53,7 +54,7 @@ impl Eq for Text {}
 
 impl Text {
     fn read(kind: &Value, written: &str) -> Result<Self, ConditionError> {
-        let compile = |text: &str| crate::regexp::compile(text, MAX_REGEX_SIZE);
+        let compile = |text: &str| crate::shared_regex::compile(text, MAX_REGEX_SIZE);
         let regex = match text(kind) {
             "" | "Exact" => None,
             // Compile it unanchored first, or `a)|(b` would be accepted and escape the anchors.

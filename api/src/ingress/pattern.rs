@@ -1,6 +1,8 @@
 //! Paths that are matched as regular expressions, as ingress-nginx does: case-insensitively and from the start.
 
+use crate::shared_regex;
 use regex::Regex;
+use std::sync::Arc;
 
 /// The maximum size of a compiled expression, in bytes.
 const MAX_REGEX_SIZE: usize = 256 << 10;
@@ -8,7 +10,7 @@ const MAX_REGEX_SIZE: usize = 256 << 10;
 /// A rule's path as a regular expression.
 #[derive(Clone, Debug)]
 pub struct Pattern {
-    regex: Regex,
+    regex: Arc<Regex>,
     /// Of several matching rules, the one with the longest path applies.
     pub rule_len: usize,
     /// The length of the text before the first operator.
@@ -22,7 +24,7 @@ impl Pattern {
         let literal = expression.replacen("(?-i)", "", 1).replacen("(?is)", "", 1);
         let literal_len = literal.find(|c| r"\.+*?()|[]{}^$".contains(c));
         Some(Pattern {
-            regex: crate::regexp::compile(&format!("(?is)^(?:{expression})"), MAX_REGEX_SIZE)
+            regex: shared_regex::compile(&format!("(?is)^(?:{expression})"), MAX_REGEX_SIZE)
                 .ok()?,
             rule_len: expression.trim_end_matches('/').len(),
             literal_len: literal_len.unwrap_or(literal.len()),
@@ -31,7 +33,8 @@ impl Pattern {
 
     /// Matches every path, with the precedence of a rule of this length.
     pub fn any(rule_len: usize) -> Self {
-        Pattern { regex: Regex::new("").expect("a valid expression"), rule_len, literal_len: 0 }
+        let regex = shared_regex::compile("", MAX_REGEX_SIZE).expect("a valid expression");
+        Pattern { regex, rule_len, literal_len: 0 }
     }
 
     /// If a canonical path matches, the length of its segments that the expression names literally.

@@ -1,6 +1,6 @@
 //! The Ingress controller: builds the reconciler's view from the caches and executes its actions.
 
-use super::{Action, Addresses, Reconciler, View};
+use super::{Action, Addresses, AnnotationWarnings, Reconciler, View};
 use crate::{
     balancer::settings_store,
     claim::{if_same_uid, ignore_not_found},
@@ -26,6 +26,7 @@ struct Ingresses {
     classes: Store<IngressClass>,
     addresses: Addresses,
     reported: Mutex<HashSet<(String, String)>>,
+    warnings: Mutex<AnnotationWarnings>,
 }
 
 /// Runs the controller until the future is dropped.
@@ -50,9 +51,15 @@ pub(crate) async fn start(ctx: Context) {
     });
     let of = ingresses.clone();
     let addresses = Addresses::follow(&ctx, &queue, move || !of.is_empty()).await;
-    let reported = Mutex::default();
-    let controller =
-        Ingresses { ctx: ctx.clone(), events, ingresses, classes, addresses, reported };
+    let controller = Ingresses {
+        ctx: ctx.clone(),
+        events,
+        ingresses,
+        classes,
+        addresses,
+        reported: Mutex::default(),
+        warnings: Mutex::default(),
+    };
     ctx.run(controller, queue, 1).await;
 }
 
@@ -75,6 +82,8 @@ impl Controller for Ingresses {
         let there: HashSet<&str> = ingresses.iter().map(|i| uid(&i.metadata)).collect();
         reported.retain(|(uid, _)| there.contains(uid.as_str()));
         let reported = reported.clone();
+        let mut warnings = self.warnings.lock();
+        warnings.update(&ingresses);
         Some(View {
             ingresses,
             classes: self.classes.list(),
@@ -82,6 +91,7 @@ impl Controller for Ingresses {
             without_http: self.addresses.closed("http"),
             without_https: self.addresses.closed("https"),
             reported,
+            warnings: warnings.clone(),
         })
     }
 

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use rkube_api::ingress::{Annotations, Classes, PathConflict, lost, name_of};
 use rkube_runtime::{Plan, Reconcile};
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// All Ingresses and what their status depends on.
@@ -29,6 +29,31 @@ pub struct View {
     pub without_https: BTreeSet<String>,
     /// The warnings already recorded, as Ingress uid and message.
     pub reported: HashSet<(String, String)>,
+    pub warnings: AnnotationWarnings,
+}
+
+/// The reason and message of an event.
+type Warning = (&'static str, String);
+
+/// The warnings about the annotations of each Ingress, by its uid. Reading annotations compiles regular expressions, so
+/// it is repeated only for an Ingress that has changed.
+#[derive(Clone, Debug, Default)]
+pub struct AnnotationWarnings(HashMap<String, (Arc<Ingress>, Vec<Warning>)>);
+
+impl AnnotationWarnings {
+    fn update(&mut self, ingresses: &[Arc<Ingress>]) {
+        let mut previous = std::mem::take(&mut self.0);
+        for ingress in ingresses {
+            let uid = uid(&ingress.metadata);
+            let unchanged = previous.remove(uid).filter(|(old, _)| Arc::ptr_eq(old, ingress));
+            let read = || (ingress.clone(), Annotations::of(ingress).warnings());
+            self.0.insert(uid.to_owned(), unchanged.unwrap_or_else(read));
+        }
+    }
+
+    fn of(&self, ingress: &Ingress) -> impl Iterator<Item = Warning> {
+        self.0.get(uid(&ingress.metadata)).into_iter().flat_map(|(_, warnings)| warnings).cloned()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -68,7 +93,7 @@ impl Reconcile for Reconciler {
             }
             let lost = lost.get(&name_of(ingress));
             let conflict = lost.map(|lost| ("Conflict", text(lost, namespace(&ingress.metadata))));
-            for (reason, text) in Annotations::of(ingress).warnings().into_iter().chain(conflict) {
+            for (reason, text) in view.warnings.of(ingress).chain(conflict) {
                 if !view.reported.contains(&(uid(&ingress.metadata).to_owned(), text.clone())) {
                     plan.push(Action::Warn(ingress.clone(), reason, text));
                 }
@@ -124,6 +149,20 @@ mod tests {
                 "rules": [{"host": "a.example", "http": {"paths": [path("/"), path("/x")]}}]},
             "status": {"loadBalancer": {"ingress": points}},
         }))
+    }
+
+    #[test]
+    fn warnings_follow_the_annotations_of_a_changed_ingress() {
+        let plain = ingress("i", "rkube", "");
+        let mut annotated = Ingress::clone(&plain);
+        let unknown = ("nginx.ingress.kubernetes.io/unknown".to_owned(), "1".to_owned());
+        annotated.metadata.annotations = Some([unknown].into());
+        let mut warnings = AnnotationWarnings::default();
+        let annotated = Arc::new(annotated);
+        for (version, count) in [(&plain, 0), (&annotated, 1), (&annotated, 1), (&plain, 0)] {
+            warnings.update(std::slice::from_ref(version));
+            assert_eq!(warnings.of(version).count(), count);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use regex::Regex;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum size of a compiled expression, in bytes.
@@ -114,11 +115,11 @@ pub(super) fn secret(value: &str, namespace: &str) -> Parsed<String> {
 
 /// A regular expression that may match any part of a text.
 #[derive(Clone, Debug)]
-pub struct Expression(pub Regex);
+pub struct Expression(pub Arc<Regex>);
 
 impl Expression {
     pub(crate) fn parse(value: &str) -> Parsed<Self> {
-        let regex = crate::regexp::compile(value, MAX_REGEX_SIZE);
+        let regex = crate::shared_regex::compile(value, MAX_REGEX_SIZE);
         regex.map(Expression).map_err(|_| "it must be a regular expression in RE2 syntax".into())
     }
 }
