@@ -55,7 +55,7 @@ mod tests {
         for (line, meant) in [
             ("rkube --log debug get pods", "\trkubectl get pods"),
             ("rkube logs -f web", "\trkubectl logs\n\trkubectl docker logs"),
-            ("rkube image prune", "\trkubectl builder prune --images"),
+            ("rkube image prune", "\trkubectl docker image prune"),
             ("rkube images", "\trkubectl docker images\n\trkube image list"),
             ("rkube stop web", "\trkubectl docker stop"),
             ("rkube up -d", "\trkubectl compose up"),

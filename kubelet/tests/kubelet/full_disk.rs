@@ -92,7 +92,9 @@ async fn foreign_file_causes_a_warning_and_no_eviction() {
     let node = small_node().await;
     let pod = node.pod("web", spec());
     write(&layer(&node, &pod).await.join("file"), 32 << 10).unwrap();
-    write(&node.dir.join("foreign"), free_bytes(&node) - 2 * MIB).unwrap();
+    // The message rounds down, and the agent still writes files of its own.
+    let remaining = 2 * MIB + (64 << 10);
+    write(&node.dir.join("foreign"), free_bytes(&node) - remaining).unwrap();
 
     eventually("the node has decided", || node.api.reasons().contains(&"NothingToEvict".into()))
         .await;
