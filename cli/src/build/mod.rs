@@ -30,7 +30,7 @@ use futures::future::{Fuse, FutureExt, join_all};
 use futures::{StreamExt, pin_mut};
 use nodes::Node;
 use rkube_dockerfile::protocol::{self, BuildRequest, Built, Credentials, Event};
-use rkube_dockerfile::{Build, ContextFilter, Dockerfile, Network};
+use rkube_dockerfile::{Build, ContextFilter, Dockerfile, Network, Platform};
 use scan::Directory;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -51,9 +51,7 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
     let mut request = inputs::request(options, &dockerfile)?;
     let node =
         nodes::select(ctx, options.node.as_deref(), request.options.platform.as_ref()).await?;
-    let selected = dockerfile
-        .select(&request.options, &node.platform)
-        .map_err(|e| Error::msg(format!("{e}{}", display::excerpt(dockerfile.text(), e.line))))?;
+    let selected = select(&dockerfile, &request, &node.platform)?;
     let mut directories = inputs::directories(options, &selected)?;
 
     let listing = list_files(directories.clone(), &mut request, ctx);
@@ -106,6 +104,25 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
 /// Checks what needs no node: the syntax of the Dockerfile, the names and the secrets.
 pub fn check(options: &BuildOptions) -> Result<()> {
     inputs::request(options, &inputs::read_dockerfile(options)?).map(drop)
+}
+
+/// The images that a build reads, such as those of `FROM`, on a node with this machine's architecture.
+pub fn base_images(options: &BuildOptions) -> Result<Vec<String>> {
+    let dockerfile = inputs::read_dockerfile(options)?;
+    let request = inputs::request(options, &dockerfile)?;
+    let selected = select(&dockerfile, &request, &Platform::linux(std::env::consts::ARCH))?;
+    Ok(selected.images().iter().map(|image| image.name.reference.clone()).collect())
+}
+
+/// The stages that a request needs on a node of this platform.
+fn select<'a>(
+    dockerfile: &'a Dockerfile,
+    request: &BuildRequest,
+    node: &Platform,
+) -> Result<Build<'a>> {
+    dockerfile
+        .select(&request.options, node)
+        .map_err(|e| Error::msg(format!("{e}{}", display::excerpt(dockerfile.text(), e.line))))
 }
 
 /// Adds the files of every context to the request.

@@ -327,13 +327,19 @@ impl<'a> Deployed<'a> {
         Ok(Deployed { session, tracker, workloads, project: None })
     }
 
-    /// The workloads of the named services. Without names, those that the Compose file enables, or all if there is no
-    /// file.
-    pub fn select(&self, names: &[String]) -> Vec<OwnedWorkload> {
-        let is_selected = |workload: &&OwnedWorkload| match (names, &self.project) {
+    /// Whether a service is among `names`. Without names, whether the Compose file enables it, if there is a file.
+    pub fn selects(&self, names: &[String], service: &str) -> bool {
+        match (names, &self.project) {
             ([], None) => true,
-            ([], Some(project)) => workload.runs_any(active_services(project)),
-            (names, _) => workload.runs_any(names),
+            ([], Some(project)) => project.model["services"].get(service).is_some(),
+            (names, _) => names.iter().any(|name| name == service),
+        }
+    }
+
+    /// The workloads of the services that `names` [select](Self::selects).
+    pub fn select(&self, names: &[String]) -> Vec<OwnedWorkload> {
+        let is_selected = |workload: &&OwnedWorkload| {
+            workload.record.services.iter().any(|service| self.selects(names, &service.name))
         };
         self.workloads.iter().filter(is_selected).cloned().collect()
     }

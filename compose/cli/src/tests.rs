@@ -1,7 +1,8 @@
 //! Tests of the pure decisions, on objects from the real planner.
 
 use super::args::{ImageFlags, Pull, UpArgs};
-use super::commands::images::{Source, build_order, source};
+use super::commands::build_order;
+use super::commands::images::{Source, source};
 use super::commands::{ps, up};
 use super::conditions::{Goal, obstacle};
 use super::objects::changed;
@@ -477,7 +478,22 @@ fn base_services_are_built_first() {
     let model = model(
         "services: {app: {build: {context: ., additional_contexts: {b: 'service:base'}}}, base: {build: .}}",
     );
-    assert_eq!(build_order(&model, ["app".into()].into()).unwrap(), [["base"], ["app"]]);
+    let services = build_order::with_contexts(&model, ["app".into()].into());
+    let base_images = services.into_iter().map(|service| (service, Vec::new())).collect();
+    assert_eq!(build_order::groups(&model, &base_images).unwrap(), [["base"], ["app"]]);
+}
+
+#[test]
+fn a_build_waits_for_the_service_whose_image_its_dockerfile_reads() {
+    let model = model("services: {a: {build: ., image: x}, b: {build: ., image: 'y:1'}}");
+    let order = |of_a: &str, of_b: &str| {
+        let base_images = [("a".into(), vec![of_a.into()]), ("b".into(), vec![of_b.into()])];
+        build_order::groups(&model, &base_images.into()).unwrap()
+    };
+    assert_eq!(order("docker.io/library/y:1", "alpine"), [["b"], ["a"]]);
+    assert_eq!(order("x", "x:latest"), [["a"], ["b"]]);
+    assert_eq!(order("y:2", "alpine"), [["a", "b"]]);
+    assert_eq!(order("y:1", "x"), [["a", "b"]]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ pub const TESTS: &[Test] = &[
     ("a failed dependency is explained, and foreign objects are left alone", failures),
     ("attached up returns an exit code and stops on an interrupt", attached),
     ("run passes streams and the exit code", one_off),
+    ("logs -f includes a service that is deployed later", later_logs),
     ("logs can include the replaced containers, merged by time", replaced_logs),
 ];
 
@@ -250,6 +251,24 @@ services:
     );
     project.progress("down");
     assert_eq!(project.names("pods"), "");
+}
+
+fn later_logs(cluster: &Cluster) {
+    let file = "
+services:
+  first: {<<: *server, environment: {GREETING: one}}
+  second: {<<: *once, command: ['echo two']}";
+    let project = Project::new(cluster, "later-logs", file);
+    project.progress("up -d first");
+    let log = project.dir.path().join("log");
+    let mut follow = project.command(&["logs", "-f"]);
+    let mut follower = follow.stdout(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let shows = |line: &str| std::fs::read_to_string(&log).unwrap().contains(line).then_some(());
+    eventually("the first service's log", 60, || shows("| one"));
+    project.progress("up -d second");
+    eventually("the second service's log", 60, || shows("| two"));
+    project.progress("stop");
+    assert!(follower.wait().unwrap().success());
 }
 
 fn replaced_logs(cluster: &Cluster) {

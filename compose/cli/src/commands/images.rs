@@ -1,5 +1,6 @@
 //! Pulls and builds the images of services: `compose build`, `pull` and `push`, and the first step of `up`.
 
+use super::build_order;
 use super::exec::variables;
 use crate::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
 use crate::objects::{Namespace, SUPPORTING_KINDS, ensure_namespace};
@@ -367,41 +368,6 @@ async fn pull_image(
     Ok(pulled)
 }
 
-/// The services whose images a service's build uses as contexts.
-fn base_services<'a>(model: &'a Model, service: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let contexts = model.services.get(service).and_then(|service| service.build.as_ref());
-    let contexts = contexts.into_iter().flat_map(|build| build.additional_contexts.values());
-    contexts.filter_map(|context| context.strip_prefix("service:"))
-}
-
-/// Groups the builds of `services` and of their base services, so that each group needs only earlier ones.
-pub fn build_order(model: &Model, mut services: BTreeSet<String>) -> Result<Vec<Vec<String>>> {
-    let mut unvisited = Vec::from_iter(services.iter().cloned());
-    while let Some(service) = unvisited.pop() {
-        for base in base_services(model, &service) {
-            let is_new = services.insert(base.to_owned());
-            if is_new {
-                unvisited.push(base.to_owned());
-            }
-        }
-    }
-    let mut groups = Vec::new();
-    while !services.is_empty() {
-        let is_ready =
-            |service: &&String| !base_services(model, service).any(|base| services.contains(base));
-        let group = Vec::from_iter(services.iter().filter(is_ready).cloned());
-        if group.is_empty() {
-            let services = Vec::from_iter(services).join(", ");
-            return Err(Error::msg(format!(
-                "the additional_contexts of these services form a cycle: {services}"
-            )));
-        }
-        services.retain(|service| !group.contains(service));
-        groups.push(group);
-    }
-    Ok(groups)
-}
-
 /// Builds the images of services. All Dockerfiles are checked before the first build starts.
 async fn build_all(
     session: &Session<'_>,
@@ -409,18 +375,20 @@ async fn build_all(
     services: BTreeSet<String>,
     args: &BuildArgs,
 ) -> Result<BTreeMap<String, images::Image>> {
-    let groups = build_order(&checked.model, services)?;
+    let services = build_order::with_contexts(&checked.model, services);
     let mut options = BTreeMap::new();
-    for service in groups.iter().flatten() {
+    let mut base_images = BTreeMap::new();
+    for service in &services {
         let progress = if args.quiet {
             Progress::Quiet
         } else {
             args.progress.unwrap_or(session.flags.progress)
         };
         let next = BuildOptions { progress, ..build_options(checked, service, args)? };
-        build::check(&next)?;
+        base_images.insert(service.clone(), build::base_images(&next)?);
         options.insert(service, next);
     }
+    let groups = build_order::groups(&checked.model, &base_images)?;
     if !groups.is_empty() && !args.cluster_wide {
         ensure_namespace(session).await?;
     }

@@ -45,10 +45,10 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     {
         return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
     }
-    let services = services_of(&workloads, names);
+    // `--follow` includes a service that is deployed later.
     let is_selected = |container: &Container<'_>| {
         !container.workload.is_one_off()
-            && services.contains(&container.service.name)
+            && deployed.selects(names, &container.service.name)
             && args.index.is_none_or(|index| index == container.number)
     };
     logs_of(&deployed, args, is_selected).await

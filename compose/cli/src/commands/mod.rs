@@ -1,6 +1,7 @@
 //! The subcommands of `rkubectl compose`. Related subcommands share a module.
 
 pub mod attach;
+pub mod build_order;
 pub mod config;
 pub mod control;
 pub mod cp;
