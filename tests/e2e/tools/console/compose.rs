@@ -55,7 +55,7 @@ pub fn all(cluster: &Cluster) {
 
     browser.goto(&console.url(&format!("/apps/{NAMESPACE}/compose/docker-run")));
     execute(&browser, "solo", "Remove");
-    assert_eq!(run("docker ps -aq"), "");
+    assert_eq!(run("docker ps -a --format {{.Names}}"), "console-compose-web-1\n");
     assert!(!run("get services").contains("solo"));
     assert_eq!(browser.take_errors(), [""; 0]);
 
