@@ -29,17 +29,20 @@ impl Bench {
         self.build_server();
         self.on_both(&format!("run -d --name web -p {PORT}:80 server haproxy -db -f /server.cfg"));
         let engine = self.engine.pid().to_string();
-        let (node, _) = block_on(addresses(&self.up));
-        for (name, hosts) in [
-            ("requests to localhost", ["127.0.0.1", "127.0.0.1"]),
-            ("requests to the node's address", [&node.to_string(), DOCKER_ADDRESS]),
+        let agent = self.up.agent().to_string();
+        let node = block_on(addresses(&self.up)).0.to_string();
+        let beside_docker: &[&str] = &["nsenter", "--net", "--target", &engine];
+        let outside: &[&str] = &["env"];
+        let inside: &[&str] = &["nsenter", "--net", "--target", &agent];
+        for (name, our_client, hosts) in [
+            ("requests to localhost", outside, ["127.0.0.1", "127.0.0.1"]),
+            ("requests to the node's address", outside, [&node, DOCKER_ADDRESS]),
+            // Without the bridge of `rkube up`, they take the same path as on an installed node.
+            ("requests from the node itself", inside, [&node, DOCKER_ADDRESS]),
         ] {
             let mut rates: [Vec<f64>; 2] = Default::default();
             for (_, side) in turns(3) {
-                let wrapper: &[&str] = match side {
-                    Side::Rkube => &["env"],
-                    Side::Docker => &["nsenter", "--net", "--target", &engine],
-                };
+                let wrapper = [our_client, beside_docker][side as usize];
                 let url = format!("http://{}:{PORT}/", hosts[side as usize]);
                 let probe = [&wrapper[1..], &["curl", "--fail", "--max-time", "2", &url]].concat();
                 eventually(&url, 30, || (run(wrapper[0], &probe).code == 0).then_some(()));
