@@ -356,11 +356,12 @@ $(BUILDAH_DIR)/bin/buildah:
 docker-engine:
 	tests/docker/fetch.sh target/docker
 
-## Confirm with Docker Engine the flags of `docker run`, and what the tests of copies, streams and image archives expect
+## Confirm with Docker Engine the flags of `docker run`, the model of Compose, and what the tests of files and streams expect
 test-docker: export RKUBE_DOCKER := $(abspath target/docker)
 test-docker: packages images docker-engine
 	RKUBE_RUN_LINES=$(abspath $(RUN_LINES)) cargo test -p rkube-compose-cli --lib -- --ignored --nocapture docker::tests::oracle
 	RKUBE_STREAM_CASES=$(or $(CASES),60) RKUBE_STREAM_SEED=$(or $(SEED),1) cargo test --test e2e -- docker_files::
+	RKUBE_SOAK_STEPS=$(or $(STEPS),300) RKUBE_SOAK_SEED=$(or $(SEED),1) cargo test --test e2e -- --ignored random_compose::
 
 USERNS_DIR ?= target/userns
 

@@ -18,6 +18,14 @@ x-server: &server
   command: ['trap "sleep 0.5; echo bye; exit 7" TERM; mkdir -p /data; httpd -p 80 -h /data; echo "$$GREETING"; sleep 600 & wait']
 "#;
 
+/// The image of the templates.
+pub const IMAGE: &str = "registry.rkube.local/web:1";
+
+/// A whole file, in which `definitions` can use the templates.
+pub fn compose_file(name: &str, definitions: &str) -> String {
+    format!("name: {name}{TEMPLATES}{definitions}")
+}
+
 /// A project's directory. Its namespace is deleted on drop.
 pub struct Project<'a> {
     cluster: &'a Cluster,
@@ -35,7 +43,7 @@ impl<'a> Project<'a> {
     }
 
     pub fn write(&self, file: &str) {
-        self.file("compose.yaml", &format!("name: {}{TEMPLATES}{file}", self.name));
+        self.file("compose.yaml", &compose_file(self.name, file));
     }
 
     pub fn file(&self, name: &str, content: &str) {

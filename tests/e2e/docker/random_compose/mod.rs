@@ -5,6 +5,8 @@
 //! Timing differs between runs, so a seed repeats the commands but not the faults.
 
 mod model;
+mod oracle;
+mod project;
 mod runtime;
 mod user;
 
@@ -15,14 +17,17 @@ use crate::cluster::{Cluster, demo_images};
 use crate::run::catch;
 use crate::storage::random_volumes::variable;
 use model::{Action, Command, NODES, PROJECTS, Step, Verb};
+use oracle::Oracle;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use runtime::Faults;
 use std::time::{Duration, Instant};
 use user::User;
 
-pub const TESTS: &[StandaloneTest] =
-    &[("random_commands_have_the_effects_of_docker", random_commands)];
+pub const TESTS: &[StandaloneTest] = &[
+    ("random_commands_have_the_effects_of_docker", random_commands),
+    ("docker_engine_confirms_the_model (make test-docker)", on_docker_engine),
+];
 
 const SHORT_SEED: u64 = 1;
 const SHORT_STEPS: u64 = 30;
@@ -37,11 +42,7 @@ fn random_commands() {
     cluster.environment.push(("PATH", faults.search_path().leak()));
     cluster.up();
     let mut user = User::new(&cluster, &faults);
-    let mut remaining = variable("RKUBE_SOAK_STEPS").unwrap_or(SHORT_STEPS);
-    let mut seed = variable("RKUBE_SOAK_SEED").unwrap_or(SHORT_SEED);
-    while remaining > 0 {
-        let count = remaining.min(STEPS_PER_SEED);
-        let steps = sequence(seed, count);
+    for (seed, steps) in sequences() {
         eprintln!("seed {seed}");
         if let Err(failure) = replay(&mut user, &faults, &steps) {
             cluster.show_logs();
@@ -50,12 +51,33 @@ fn random_commands() {
             let lines = Vec::from_iter(steps.iter().map(ToString::to_string)).join("\n  ");
             panic!("seed {seed}: {cause}\nThe shortest sequence that has failed:\n  {lines}");
         }
-        remaining -= count;
-        seed += 1;
     }
     eprintln!("{} calls to containerd were failed", faults.failures().len());
     drop(user);
     cluster.stop_and_check_cleanup();
+}
+
+fn on_docker_engine() {
+    let mut oracle = Oracle::start();
+    for (seed, steps) in sequences() {
+        eprintln!("seed {seed}");
+        oracle.reset();
+        for step in steps {
+            eprintln!("  {step}");
+            oracle.execute(step);
+        }
+    }
+}
+
+/// The seeds and sequences of this run.
+fn sequences() -> impl Iterator<Item = (u64, Vec<Step>)> {
+    let total = variable("RKUBE_SOAK_STEPS").unwrap_or(SHORT_STEPS);
+    let first_seed = variable("RKUBE_SOAK_SEED").unwrap_or(SHORT_SEED);
+    (0..total.div_ceil(STEPS_PER_SEED)).map(move |index| {
+        let seed = first_seed + index;
+        let remaining = total - index * STEPS_PER_SEED;
+        (seed, sequence(seed, remaining.min(STEPS_PER_SEED)))
+    })
 }
 
 /// Random steps between the start and the comparison of all projects.

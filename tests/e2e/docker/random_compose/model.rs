@@ -244,6 +244,14 @@ impl Model {
         self.containers.get(&service).filter(|container| container.is_running)
     }
 
+    /// Whether each container runs.
+    pub fn states(&self) -> BTreeMap<Service, bool> {
+        self.containers
+            .iter()
+            .map(|(service, container)| (*service, container.is_running))
+            .collect()
+    }
+
     pub fn write(&mut self, service: Service, value: u32) {
         let container = self.containers.get_mut(&service).expect("a running container");
         container.file = Some(value);

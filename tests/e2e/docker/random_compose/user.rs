@@ -1,6 +1,9 @@
 //! Executes steps on a real cluster, and compares the results with the model.
 
-use super::model::{Action, Command, Container, Model, PROJECTS, Service, Signal, Step, Verb};
+use super::model::{Action, Command, Model, PROJECTS, Service, Signal, Step, Verb};
+use super::project::{
+    BROKEN_SERVER, READ_SCRIPT, SERVER, compare_container, definitions, states, write_script,
+};
 use super::runtime::Faults;
 use crate::cluster::Cluster;
 use crate::docker::compose_project::{Project, RKUBECTL};
@@ -22,9 +25,6 @@ const MAX_ATTEMPTS: usize = 4;
 /// How long a site may take to serve after another command than `up`, in seconds.
 const START_SECONDS: u64 = 45;
 const VISIT_PAUSE: Duration = Duration::from_millis(150);
-
-const SERVER: &str = "trap exit TERM; echo release $$RELEASE >/www/index.html; httpd -p $$PORT -h /www; sleep 86400 & wait";
-const BROKEN_SERVER: &str = "httpd -p $$PORT -h /www; sleep 0.5; exit 3";
 
 /// A user with two projects.
 pub struct User<'a> {
@@ -133,29 +133,7 @@ impl<'a> User<'a> {
 
     /// Writes the Compose file, with the domain of the project `owner` and a script for the site.
     fn save_with(&self, index: usize, owner: &str, site: &str) {
-        let release = |service: Service| self.models[index].release_in_file(service);
-        let port = |service: Service| 8000 + release(service);
-        let service = |service: Service, script: &str, keys: &str| {
-            format!(
-                "  {}: {{<<: *once, command: ['{script}'], environment: {{RELEASE: {}, PORT: {}}}, \
-                 stop_grace_period: 1s, {keys}}}\n",
-                service.name(),
-                release(service),
-                port(service),
-            )
-        };
-        let site_keys = format!(
-            "restart: always, x-rkube: {{domains: [{owner}.localhost], port: {}}}, \
-             deploy: {{update_config: {{monitor: 4s}}}}",
-            port(Service::Web)
-        );
-        let services = [
-            service(Service::Web, site, &site_keys),
-            service(Service::Db, SERVER, "restart: always, volumes: ['data:/data']"),
-            service(Service::Job, SERVER, ""),
-        ];
-        self.projects[index]
-            .write(&format!("volumes: {{data: {{}}}}\nservices:\n{}", services.concat()));
+        self.projects[index].write(&definitions(&self.models[index], owner, site));
     }
 
     /// Runs `attempt`, and repeats it if it has failed while a call to the runtime did.
@@ -272,11 +250,7 @@ impl<'a> User<'a> {
     fn write(&mut self, index: usize, service: Service) {
         self.written += 1;
         let value = self.written;
-        let output = self.exec(
-            index,
-            service,
-            &format!("mkdir -p /data; echo {value} | tee /file >/data/value"),
-        );
+        let output = self.exec(index, service, &write_script(value));
         let is_running = self.models[index].running(service).is_some();
         assert_eq!(output.code == 0, is_running, "{output:?}");
         if is_running {
@@ -404,40 +378,20 @@ impl<'a> User<'a> {
 
     /// Whether each container that `ps` lists runs.
     fn states(&self, index: usize) -> BTreeMap<Service, bool> {
-        let containers = self.projects[index].containers();
-        let state = |service: Service| {
-            let container = containers.iter().find(|c| c["Service"] == service.name())?;
-            Some((service, container["State"] == "running"))
-        };
-        Service::ALL.into_iter().filter_map(state).collect()
+        states(&self.projects[index].containers())
     }
 
     fn compare(&self, index: usize) {
         let model = &self.models[index];
-        let expected = model.containers.iter().map(|(service, c)| (*service, c.is_running));
         let listing = || self.projects[index].compose("ps -a").stdout;
-        assert_eq!(self.states(index), expected.collect(), "the containers differ:\n{}", listing());
+        assert_eq!(self.states(index), model.states(), "the containers differ:\n{}", listing());
         for service in Service::ALL {
             if let Some(container) = model.running(service) {
-                self.compare_container(index, service, container);
+                let output = self.exec(index, service, READ_SCRIPT).ok();
+                compare_container(model, service, container, &output);
             }
         }
         self.compare_site(index);
-    }
-
-    fn compare_container(&self, index: usize, service: Service, container: &Container) {
-        let script = "echo $RELEASE; cat /file || echo; cat /data/value || echo";
-        let output = self.exec(index, service, script).ok();
-        let values = Vec::from_iter(output.lines().map(|line| line.parse::<u32>().ok()));
-        assert_eq!(values[0], Some(container.release), "the release of {service:?}");
-        let has_moved = container.may_have_moved && values[1].is_none();
-        assert!(
-            values[1] == container.file || has_moved,
-            "{service:?} has {values:?}, not {container:?}"
-        );
-        if service == Service::Db {
-            assert_eq!(values[2], self.models[index].data, "the volume's data");
-        }
     }
 
     /// After `Published`, the first request to each node must succeed.
