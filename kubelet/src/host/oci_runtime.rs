@@ -4,6 +4,7 @@
 //! containerd creates a container with the runtime of its sandbox, so a pod keeps its runtime when the choice changes.
 
 use crate::host::cgroup::Cgroups;
+use crate::host::files::read_optional_text;
 use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_process::programs::{self, RUN_TIMEOUT, Version, parse_version};
 use serde_json::json;
@@ -20,6 +21,8 @@ pub const RUNC_HANDLER: &str = "runc";
 const MIN_CRUN: Version = (1, 8);
 /// An older crun rejects version 1.2 of the OCI specification, which a containerd after 1.6 may use.
 const MIN_CRUN_AFTER_CONTAINERD_1_6: Version = (1, 15);
+/// The loaded profiles, each as `NAME (MODE)`.
+const APPARMOR_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 /// The name of the trial container and of its cgroup.
 const TRIAL: &str = "crun-trial";
 
@@ -70,7 +73,7 @@ impl OciRuntime {
     }
 }
 
-/// The file of the crun in `path`, if its release and build suit the containerd there. Otherwise the reason.
+/// The file of the crun in `path`, if it suits the containerd there and this host's AppArmor. Otherwise the reason.
 pub async fn find_crun(path: &OsStr) -> Result<PathBuf> {
     let file = programs::find(path, "crun").context("crun is not in PATH")?;
     let about = async |program| {
@@ -79,6 +82,7 @@ pub async fn find_crun(path: &OsStr) -> Result<PathBuf> {
     };
     let (crun, containerd) = tokio::try_join!(about("crun"), about("containerd"))?;
     check_release(&crun, &containerd)?;
+    check_profiles(&read_optional_text(APPARMOR_PROFILES)?)?;
     std::path::absolute(file).context("failed to locate crun")
 }
 
@@ -97,6 +101,18 @@ fn check_release(crun: &str, containerd: &str) -> Result<()> {
         Some(feature) => Err(anyhow!("crun was built without {feature}")),
         None => Ok(()),
     }
+}
+
+/// Under `no_new_privs`, crun stacks a container's profile onto its own, and containerd's profile denies all signals to
+/// that combined name.
+fn check_profiles(profiles: &str) -> Result<()> {
+    if profiles.lines().any(|profile| profile.starts_with("crun (")) {
+        bail!(
+            "crun has an AppArmor profile, under which the processes of a container without new privileges cannot \
+             signal each other"
+        );
+    }
+    Ok(())
 }
 
 /// Creates and deletes a container with `crun`, in the temporary directory `dir` and a cgroup below `cgroup_root`.
@@ -199,6 +215,15 @@ mod tests {
                 "crun {crun}, containerd {containerd}"
             );
         }
+    }
+
+    #[test]
+    fn crun_must_have_no_apparmor_profile() {
+        let others = "runc (unconfined)\ncri-containerd.apparmor.d (enforce)\ncrunch (enforce)\n";
+        check_profiles("").unwrap();
+        check_profiles(others).unwrap();
+        let error = check_profiles(&format!("{others}crun (unconfined)\n")).error_text();
+        assert!(error.starts_with("crun has an AppArmor profile"), "{error}");
     }
 
     #[tokio::test]
