@@ -314,6 +314,12 @@ impl Controller for Certificates {
                 self.jobs.lock().remove(&id);
                 self.queue.add(());
             }
+            Action::Withdraw(records) => match Provider::read(view.dns_credentials.as_deref()) {
+                Ok(provider) => provider.withdraw(&records).await,
+                Err(problem) => {
+                    tracing::warn!(%problem, "failed to remove the records of challenges")
+                }
+            },
             Action::Save(record) => self.shared.secrets.save(&record).await?,
             Action::DeleteRecord(id) => {
                 let key = ObjectKey::new(NAMESPACE, id);

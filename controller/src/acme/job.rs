@@ -104,28 +104,16 @@ impl Attempt {
 
     /// Tries to fill the Secret, and updates the record with the outcome.
     pub async fn obtain(&mut self, current: Option<&Leaf>) {
-        let failure = match self.issue(current).await {
-            Ok(leaf) => {
-                self.remove_txt_records().await;
-                return self.record.succeed(&leaf, self.shared.clock.now());
-            }
+        let issued = self.issue(current).await;
+        if let (Ok(provider), Some(order)) = (&self.provider, &self.record.order) {
+            provider.withdraw(&order.txt_records).await;
+        }
+        let failure = match issued {
+            Ok(leaf) => return self.record.succeed(&leaf, self.shared.clock.now()),
             Err(error) => self.classify(error).await,
         };
-        if matches!(failure, Failure::Rejected(_)) {
-            self.remove_txt_records().await;
-        }
         tracing::warn!(%failure, hosts = ?self.record.request.hosts, "failed to obtain a certificate");
         self.record.fail(failure, self.http.retry_after(), self.shared.clock.now());
-    }
-
-    /// Removes the records of an order that has ended. One that remains does no harm.
-    async fn remove_txt_records(&self) {
-        let Ok(provider) = &self.provider else { return };
-        for record in self.record.order.iter().flat_map(|order| &order.txt_records) {
-            if let Err(problem) = provider.remove(record).await {
-                tracing::warn!(%problem, name = record.name, "failed to remove the record of a challenge");
-            }
-        }
     }
 
     /// Decides whether an error ends the order. An account that the CA no longer knows is removed with its order.
@@ -142,7 +130,6 @@ impl Attempt {
                 if forgotten.is_err() {
                     return Failure::Rejected(problem);
                 }
-                self.remove_txt_records().await;
                 self.record.order = None;
                 Failure::Interrupted(problem)
             }
@@ -203,8 +190,7 @@ impl Attempt {
         }
         validated?;
         if order.state().status == OrderStatus::Ready {
-            let hosts = Vec::from_iter(self.record.request.hosts.clone());
-            let mut params = CertificateParams::new(hosts)?;
+            let mut params = CertificateParams::new(self.record.request.names())?;
             params.distinguished_name = DistinguishedName::new();
             order.finalize_csr(params.serialize_request(&key)?.der()).await?;
         }
@@ -213,7 +199,7 @@ impl Attempt {
     }
 
     async fn place(&self, account: &Account, current: Option<&Leaf>) -> Result<Order, Error> {
-        let names = Vec::from_iter(self.record.request.hosts.iter().cloned().map(Identifier::Dns));
+        let names = Vec::from_iter(self.record.request.names().into_iter().map(Identifier::Dns));
         let new_order = || match &self.settings.profile {
             Some(profile) => NewOrder::new(&names).profile(profile),
             None => NewOrder::new(&names),

@@ -96,6 +96,8 @@ enum Action {
     Start(Box<Job>),
     /// Aborts the job with this ID.
     Cancel(String),
+    /// Removes the DNS records of an order that is dropped.
+    Withdraw(BTreeSet<dns::TxtRecord>),
     Save(Box<IssuanceRecord>),
     DeleteRecord(String),
     Report(Vec<StatusChange>),
@@ -305,7 +307,10 @@ impl Round<'_> {
             self.plan.push(Action::Cancel(id.clone()));
         }
         for (id, record) in records.iter().filter(|(id, _)| !self.admitted.contains(*id)) {
-            if record.order.is_some() {
+            if let Some(order) = &record.order {
+                if !order.txt_records.is_empty() {
+                    self.plan.push(Action::Withdraw(order.txt_records.clone()));
+                }
                 let mut abandoned = Box::new(record.clone());
                 abandoned.count_order(self.now);
                 self.plan.push(Action::Save(abandoned));

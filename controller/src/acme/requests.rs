@@ -32,6 +32,15 @@ pub struct Request {
 }
 
 impl Request {
+    /// The names of the certificate. Let's Encrypt rejects an order with a wildcard and a host that it covers.
+    pub fn names(&self) -> Vec<String> {
+        let is_covered = |host: &String| {
+            wildcard_of(host)
+                .is_some_and(|wildcard| wildcard != *host && self.hosts.contains(&wildcard))
+        };
+        self.hosts.iter().filter(|host| !is_covered(host)).cloned().collect()
+    }
+
     /// The name of the request's record.
     pub fn id(&self) -> String {
         format!("acme-{}", digest(self))

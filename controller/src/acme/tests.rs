@@ -58,7 +58,7 @@ fn step(view: &mut View, seconds: i64) -> (Vec<IssuanceRecord>, Vec<Cause>) {
             Action::Cancel(id) => _ = view.running.remove(&id),
             Action::Save(record) => _ = view.records.insert(record.request.id(), *record),
             Action::DeleteRecord(id) => _ = view.records.remove(&id),
-            Action::Report(_) => {}
+            Action::Report(_) | Action::Withdraw(_) => {}
         }
     }
     (started, causes)

@@ -345,7 +345,8 @@ fn through_dns() {
 
     // The wildcard and its domain have challenges of the same name.
     site.sh(&format!(
-        "rkubectl create ingress both --rule='*.home.example/*=web:80,tls=both' --rule='home.example/*=web:80,tls=both' --annotation={REQUEST}"
+        "rkubectl create ingress both --rule='*.home.example/*=web:80,tls=both' --rule='home.example/*=web:80,tls=both' \
+         --rule='www.home.example/*=web:80,tls=both' --annotation={REQUEST}"
     ));
     site.await_why("ingress/both", &["*.home.example is a wildcard", "dns-domains"]);
     site.sh("rkubectl -n kube-system patch configmap acme -p '{data: {dns-domains: example}}'");
@@ -362,6 +363,10 @@ fn through_dns() {
     request("stale", "stale.example");
     request("foreign", "foreign.example");
     site.await_why("ingress/both", &["issued by Pebble"]);
+    assert_eq!(site.orders("www.home", 201), 0, "the wildcard covers it");
+    // The CNAME of a wildcard is no delegation.
+    request("photos", "photos.dyn.home.example");
+    site.await_why("ingress/photos", &["issued by Pebble"]);
     site.await_why(
         "ingress/foreign",
         &["belongs to the zone foreign.example, which the DNS server", "CNAME"],
@@ -388,4 +393,16 @@ fn through_dns() {
     site.sh(&format!("rkubectl create namespace other; rkubectl -n other create ingress a --rule='a.home.example/*=web:80,tls=a' --annotation={REQUEST}"));
     site.await_why("-n other ingress/a", &["a.home.example belongs to another namespace"]);
     site.await_why("ingress/stale", &["is delegated to second.example, which does not have it"]);
+
+    // Neither a failed attempt nor a dropped order leaves its record.
+    let has_no_record = |host: &str| {
+        site.until(&format!("dig @{OUTSIDE} TXT _acme-challenge.{host} | grep 'status: NXDOMAIN'"));
+    };
+    has_no_record("stale.example");
+    request("dropped", "dropped.stale.example");
+    site.until(&format!(
+        "dig @{OUTSIDE} +short TXT _acme-challenge.dropped.stale.example | grep ."
+    ));
+    site.sh("rkubectl delete ingress dropped");
+    has_no_record("dropped.stale.example");
 }

@@ -17,7 +17,7 @@ zone() {
 }
 zone root.zone first.example. 'first.example. A 10.8.0.1' 'second.example. A 10.8.0.2' 'home.example. NS first.example.' \
     'shop.example. NS second.example.' 'foreign.example. NS second.example.' 'stale.example. NS second.example.'
-zone home.zone first.example.
+zone home.zone first.example. '*.dyn CNAME foreign.example.'
 zone stale.zone second.example.
 zone static.zone second.example.
 zone shop.zone second.example. '_acme-challenge CNAME shop.home.example.' '* A 192.0.2.1'

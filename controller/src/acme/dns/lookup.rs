@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_ALIASES: usize = 8;
-/// How long the servers of a zone may take to serve a new record. After that, a later job waits again.
+/// How long the servers of a zone may take to serve a new record. After that, a later job publishes it again.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,15 +55,28 @@ impl Resolver {
 
     /// The record with which a host or a wildcard passes its challenge.
     pub async fn place(&self, host: &str, value: String) -> Result<TxtRecord, Problem> {
-        let name = self
-            .canonical_name(format!("_acme-challenge.{}", host.trim_start_matches("*.")))
-            .await?;
+        let domain = host.trim_start_matches("*.");
+        let mut name = format!("_acme-challenge.{domain}");
+        if self.is_delegated(&name, domain).await? {
+            name = self.canonical_name(name).await?;
+        }
         let mut zone = name.as_str();
         while self.values(zone, Rtype::SOA).await?.is_empty() {
             let no_zone = || Cause::DnsZone.with(format!("{name} belongs to no zone"));
             (_, zone) = zone.split_once('.').ok_or_else(no_zone)?;
         }
         Ok(TxtRecord { zone: zone.to_owned(), name, value })
+    }
+
+    /// Whether a name below `domain` has its own CNAME. That of a wildcard also answers for any other name, and a record at
+    /// the name overrides it.
+    async fn is_delegated(&self, name: &str, domain: &str) -> Result<bool, Problem> {
+        let target = self.values(name, Rtype::CNAME).await?;
+        if target.is_empty() {
+            return Ok(false);
+        }
+        let sibling = format!("_{:016x}.{domain}", rand::random::<u64>());
+        Ok(self.values(&sibling, Rtype::CNAME).await? != target)
     }
 
     async fn canonical_name(&self, alias: String) -> Result<String, Problem> {

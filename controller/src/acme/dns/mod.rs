@@ -15,6 +15,7 @@ use cloudflare::Cloudflare;
 use k8s_openapi::api::core::v1::Secret;
 use rkube_api::extensions::acme::{Cause, DNS_CREDENTIALS, Problem};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use update::PrimaryServer;
 
@@ -57,6 +58,15 @@ fn foreign_zone(record: &TxtRecord, provider: &str) -> Problem {
 }
 
 impl Provider {
+    /// Removes the records of an attempt that has ended. While a record exists below a host, no wildcard resolves that host.
+    pub async fn withdraw(&self, records: &BTreeSet<TxtRecord>) {
+        for record in records {
+            if let Err(problem) = self.remove(record).await {
+                tracing::warn!(%problem, name = record.name, "failed to remove the record of a challenge");
+            }
+        }
+    }
+
     /// Reads the Secret [`DNS_CREDENTIALS`].
     pub fn read(secret: Option<&Secret>) -> Result<Self, Problem> {
         let secret = secret.ok_or_else(|| invalid_secret("does not exist"))?;
