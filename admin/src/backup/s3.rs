@@ -4,7 +4,8 @@ use anyhow::{Context, Result, ensure};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::{Method, Request, Uri};
+use bytes::Bytes;
+use http::{Method, Request, StatusCode, Uri};
 use jiff::Timestamp;
 use rkube_api::hex;
 use rkube_api::uri::escape;
@@ -14,6 +15,12 @@ use std::time::Duration;
 
 /// The timeout for one call, including both bodies.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The delays before the repetitions of a call.
+const RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(2)];
+/// The responses that a store sends in normal operation. The client itself repeats 429, 503 and 504.
+const TRANSIENT: [StatusCode; 3] =
+    [StatusCode::REQUEST_TIMEOUT, StatusCode::INTERNAL_SERVER_ERROR, StatusCode::BAD_GATEWAY];
 
 /// A key prefix in a bucket, with path-style addressing.
 #[derive(Clone)]
@@ -95,15 +102,19 @@ impl Bucket {
         }
     }
 
+    /// All calls are idempotent, so one is repeated after a lost connection or a [transient](TRANSIENT) response.
     async fn call(&self, method: Method, target: &str, body: Vec<u8>) -> Result<Vec<u8>> {
-        let request = self.signed(method, target, body, Timestamp::now())?;
-        let config = kube::Config::new(self.origin.clone());
-        let exchange = async {
-            let client = rkube_client::connect(config, Route::External, Protocol::Http1)?;
-            let response = client.send(request.map(Into::into)).await?;
-            anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
+        let body = Bytes::from(body);
+        let mut delays = RETRY_DELAYS.into_iter();
+        let (status, body) = loop {
+            let request = self.signed(method.clone(), target, body.clone(), Timestamp::now())?;
+            let response = tokio::time::timeout(CALL_TIMEOUT, self.send(request)).await?;
+            let is_final = response.as_ref().is_ok_and(|(status, _)| !TRANSIENT.contains(status));
+            match delays.next() {
+                Some(delay) if !is_final => tokio::time::sleep(delay).await,
+                _ => break response?,
+            }
         };
-        let (status, body) = tokio::time::timeout(CALL_TIMEOUT, exchange).await??;
         ensure!(
             status.is_success(),
             "the object store responded with {status}: {}",
@@ -112,14 +123,21 @@ impl Bucket {
         Ok(body.into())
     }
 
+    async fn send(&self, request: Request<Bytes>) -> Result<(StatusCode, Bytes)> {
+        let config = kube::Config::new(self.origin.clone());
+        let client = rkube_client::connect(config, Route::External, Protocol::Http1)?;
+        let response = client.send(request.map(Into::into)).await?;
+        Ok((response.status(), response.into_body().collect_bytes().await?))
+    }
+
     /// Signs a request. `target` must be canonical: escaped, and with a sorted query.
     fn signed(
         &self,
         method: Method,
         target: &str,
-        body: Vec<u8>,
+        body: Bytes,
         now: Timestamp,
-    ) -> Result<Request<Vec<u8>>> {
+    ) -> Result<Request<Bytes>> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
         let payload = hex(&Sha256::digest(&body));
@@ -166,6 +184,8 @@ fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
 
     fn bucket(url: &str) -> Result<Bucket> {
         Bucket::new(url, |name| Some(name.to_lowercase()))
@@ -175,7 +195,7 @@ mod tests {
     fn signature_matches_botocore() {
         let now = "2026-01-02T03:04:05Z".parse().unwrap();
         let bucket = bucket("https://s3.example:9000/b/f/").unwrap();
-        let request = bucket.signed(Method::PUT, "/b/f/x?a=%2F&b=", b"body".into(), now).unwrap();
+        let request = bucket.signed(Method::PUT, "/b/f/x?a=%2F&b=", "body".into(), now).unwrap();
         assert_eq!(request.headers()["content-md5"], "hBotaJrYa9FhFEdFPCLG/A==");
         let authorization = request.headers()["authorization"].to_str().unwrap();
         assert!(
@@ -184,6 +204,29 @@ mod tests {
             ),
             "{authorization}"
         );
+    }
+
+    /// Gets an object from a store that sends these responses in turn. An empty one closes the connection.
+    async fn get_after(statuses: &'static [&'static str]) -> Result<Vec<u8>> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/bucket", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for status in statuses {
+                let (mut stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+                if !status.is_empty() {
+                    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 4\r\n\r\ndata").unwrap();
+                }
+            }
+        });
+        bucket(&url).unwrap().object(Method::GET, "name", Vec::new()).await
+    }
+
+    #[tokio::test]
+    async fn only_transient_failures_are_repeated() {
+        assert_eq!(get_after(&["500 Error", "", "200 OK"]).await.unwrap(), b"data");
+        let error = get_after(&["502 Error", "403 Forbidden"]).await.unwrap_err();
+        assert!(error.to_string().contains("403"), "{error}");
     }
 
     #[test]

@@ -326,6 +326,10 @@ impl<'a> Restic<'a> {
     }
 
     pub fn statistics(&self, id: &str) -> Result<Statistics> {
-        Ok(serde_json::from_str(&self.query(&["stats", "--json", "--no-lock", "--", id])?)?)
+        // It reads every directory of the snapshot, so the time limit of a query does not apply.
+        let mut program = self.program(&["stats", "--json", "--no-lock", "--", id])?;
+        let (exit, output) = self.run(&mut program, "", &mut |_| ())?;
+        exit.check()?;
+        Ok(serde_json::from_str(&output)?)
     }
 }
