@@ -1,6 +1,6 @@
 //! Plans the actions for a CronJob.
 
-use super::status::{SCHEDULED, StatusUpdate, job_name, updated_status};
+use super::status::{SCHEDULED, StatusUpdate, is_plausible, job_name, updated_status};
 use crate::{
     common::{after, controlled_by, name, spec_seconds, typed_diff},
     job::finished,
@@ -22,6 +22,8 @@ use std::{sync::Arc, time::Duration};
 const REQUEUE_MARGIN: SignedDuration = SignedDuration::from_millis(100);
 /// The wall clock can be stepped and timers stop while a machine sleeps, so requeue at least this often.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(600);
+/// The age that a CronJob is assumed to have if a wrong clock has dated its creation.
+const RECENT: SignedDuration = SignedDuration::from_mins(1);
 /// More missed starts than this cause a warning event.
 const MAX_MISSED_STARTS: usize = 100;
 
@@ -71,8 +73,8 @@ impl Reconcile for Reconciler {
         let mut plan = Plan::none();
         let cron = view.cron.as_ref();
         let mut jobs = view.jobs.clone();
-        jobs.sort_by_key(|job| (started(job), name(&job.metadata).to_owned()));
-        let mut account = updated_status(cron, &jobs);
+        jobs.sort_by_key(|job| (started(job, now), name(&job.metadata).to_owned()));
+        let mut account = updated_status(cron, &jobs, now);
         let start = match cron.metadata.deletion_timestamp {
             Some(_) => None,
             None => start(&mut plan, view, &account, now),
@@ -95,10 +97,13 @@ impl Reconcile for Reconciler {
     }
 }
 
-/// The Job's start time; Jobs that have not started sort last.
-fn started(job: &Job) -> Timestamp {
-    let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
-    start.map_or(Timestamp::MAX, |at| at.0)
+/// The Job's start time. Jobs that have not started sort last, and those of a wrong clock first.
+fn started(job: &Job, now: Timestamp) -> Timestamp {
+    match job.status.as_ref().and_then(|status| status.start_time.as_ref()) {
+        None => Timestamp::MAX,
+        Some(start) if is_plausible(start.0, now) => start.0,
+        Some(_) => Timestamp::MIN,
+    }
 }
 
 fn record(plan: &mut Plan<Action>, cron: &CronJob, account: StatusUpdate) -> bool {
@@ -124,8 +129,10 @@ fn start(
         return None;
     }
     let created = cron.metadata.creation_timestamp.as_ref().map_or(now, |at| at.0);
+    let created = if is_plausible(created, now) { created } else { after(now, -RECENT) };
+    let changed = view.changed.filter(|changed| is_plausible(*changed, now));
     let since = account.status.last_schedule_time.as_ref().map_or(created, |at| at.0);
-    let since = since.max(view.changed.unwrap_or(since));
+    let since = since.max(changed.unwrap_or(since));
     let last = schedule.last(since, now);
     plan.recheck(MAX_RECHECK_DELAY);
     if let Some(next) = schedule.next(last.unwrap_or(since)) {

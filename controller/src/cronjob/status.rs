@@ -2,10 +2,10 @@
 
 use super::plan::{Action, event};
 use crate::{
-    common::{name, uid},
+    common::{after, name, uid},
     job::finished,
 };
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::{
         batch::v1::{CronJob, CronJobStatus, Job},
@@ -18,6 +18,14 @@ use std::sync::Arc;
 
 /// The annotation with a Job's scheduled time, including the time zone offset.
 pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+/// How far the clocks of members may differ, or a clock be set back, without repeating a run.
+const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_hours(1);
+
+/// Whether a time can be in the past. Any other was recorded by a wrong clock, and must not stop the schedule.
+pub(super) fn is_plausible(time: Timestamp, now: Timestamp) -> bool {
+    time <= after(now, CLOCK_TOLERANCE)
+}
 
 /// The updated status, with the events that go with it.
 pub(super) struct StatusUpdate {
@@ -39,11 +47,13 @@ fn scheduled(cron: &CronJob, job: &Job) -> Option<Timestamp> {
 }
 
 /// Computes the status from the CronJob's Jobs.
-pub(super) fn updated_status(cron: &CronJob, jobs: &[Arc<Job>]) -> StatusUpdate {
-    let status = cron.status.clone().unwrap_or_default();
+pub(super) fn updated_status(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> StatusUpdate {
+    let mut status = cron.status.clone().unwrap_or_default();
+    status.last_schedule_time.take_if(|time| !is_plausible(time.0, now));
+    status.last_successful_time.take_if(|time| !is_plausible(time.0, now));
     let mut account = StatusUpdate { status, missing: Vec::new(), events: Vec::new() };
     for job in jobs {
-        account.note(cron, job);
+        account.note(cron, job, now);
     }
     let there = |of: &ObjectReference| jobs.iter().any(|job| job.metadata.uid == of.uid);
     let active = account.status.active.take().unwrap_or_default();
@@ -58,10 +68,10 @@ pub(super) fn updated_status(cron: &CronJob, jobs: &[Arc<Job>]) -> StatusUpdate 
 }
 
 impl StatusUpdate {
-    fn note(&mut self, cron: &CronJob, job: &Job) {
+    fn note(&mut self, cron: &CronJob, job: &Job, now: Timestamp) {
         let job_name = name(&job.metadata);
         let scheduled = scheduled(cron, job);
-        later(&mut self.status.last_schedule_time, scheduled);
+        later(&mut self.status.last_schedule_time, scheduled, now);
         let active = self.status.active.get_or_insert_default();
         let listed = active.iter().position(|of| of.uid == job.metadata.uid);
         match (finished(job), listed) {
@@ -81,12 +91,13 @@ impl StatusUpdate {
         }
         if finished(job).is_some_and(|end| end.type_ == "Complete") {
             let completed = job.status.as_ref().and_then(|status| status.completion_time.as_ref());
-            later(&mut self.status.last_successful_time, completed.map(|at| at.0));
+            later(&mut self.status.last_successful_time, completed.map(|at| at.0), now);
         }
     }
 }
 
-fn later(time: &mut Option<Time>, other: Option<Timestamp>) {
+fn later(time: &mut Option<Time>, other: Option<Timestamp>, now: Timestamp) {
+    let other = other.filter(|other| is_plausible(*other, now));
     if let Some(other) = other.filter(|other| time.as_ref().is_none_or(|time| time.0 < *other)) {
         *time = Some(Time(other));
     }

@@ -66,6 +66,25 @@ fn created() -> Value {
 }
 
 #[test]
+fn times_of_a_clock_that_was_ahead_stop_no_run() {
+    let future = "2027-06-06T10:00:00Z";
+    let status = json!({"lastScheduleTime": future, "lastSuccessfulTime": future});
+    let mut view = view(json!({}), status, vec![job(future, Some("Complete"))]);
+    let discarded = json!({"record": {"lastScheduleTime": null, "lastSuccessfulTime": null}});
+    assert_eq!(summarize(plan(&view)), [discarded.clone(), created()]);
+
+    Arc::make_mut(&mut view.cron).metadata.creation_timestamp = from_value(json!(future)).unwrap();
+    view.changed = future.parse().ok();
+    assert_eq!(summarize(plan(&view)), [discarded, created()]);
+}
+
+#[test]
+fn a_clock_that_is_set_back_by_minutes_repeats_no_run() {
+    let status = json!({"lastScheduleTime": "2026-06-01T10:30:00Z"});
+    assert_eq!(summarize(plan(&view(json!({}), status, vec![]))), [] as [Value; 0]);
+}
+
+#[test]
 fn job_is_created_at_its_scheduled_time() {
     let view = view(json!({"timeZone": "Europe/Berlin"}), json!({}), vec![]);
     let plan = plan(&view);
