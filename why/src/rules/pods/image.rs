@@ -41,6 +41,7 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     )
     .is_match(&error);
     let is_absent = pattern!(r"(?i)not ?found|manifest unknown|name unknown").is_match(&error);
+    let is_limited = pattern!(r"(?i)too ?many ?requests").is_match(&error);
     let similar = similar_images(case, container, is_absent || is_denied);
     let best = similar.first().map(String::as_str);
     let switch = best.map(|best| workload.set_image(format!("use {best}"), container.name(), best));
@@ -71,6 +72,7 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
         .remedy(Remedy::new(
             "build the image for that architecture, or select other nodes by kubernetes.io/arch",
         )),
+        _ if is_limited => limited(case, image),
         _ if is_unreachable => {
             let cause = format!("the node cannot reach the registry {host} to pull {image}{hint}");
             let action = format!(
@@ -103,6 +105,21 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
         )),
     };
     finding.evidence(format!("pull error: {detail}"))
+}
+
+fn limited(case: &Case, image: &str) -> Finding {
+    let host = registry(image);
+    let cause = format!(
+        "the registry {host} has a limit on pulls, which {image} exceeds; without a login, all nodes behind one address share it"
+    );
+    let log_in = format!(
+        "log in to {host} and repeat `rkubectl compose up`, or give the pod an imagePullSecret"
+    );
+    Finding::error("ImagePullLimited", &case.workload, cause).remedy(Remedy::new(log_in)).remedy(
+        Remedy::new(
+            "give the nodes a --registry-mirror, or wait; the pull is retried automatically",
+        ),
+    )
 }
 
 /// Only a user who may read all catalogs learns of such a build.

@@ -254,6 +254,13 @@ fn pull_errors_are_classified() {
             "ImagePullDenied",
             "--docker-server=r.example",
         ),
+        (
+            "r.example/busy:1",
+            "ErrImagePull",
+            "429 Too Many Requests",
+            "ImagePullLimited",
+            "--registry-mirror",
+        ),
         ("r.example/other:1", "ErrImageNeverPull", "", "ImageNeverPull", "IfNotPresent"),
         ("r.example/Web:1", "InvalidImageName", "", "ImageNameInvalid", "app=r.example/web:1"),
     ] {
