@@ -170,6 +170,9 @@ pub fn restore_from(
     Ok(Restored { summary, changes })
 }
 
+/// The directory that a new ext4 file system has.
+const LOST_AND_FOUND: &str = "lost+found";
+
 /// Fails if the data directory holds anything but keys, former members and the files of this machine's node.
 fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
     let store = config.store_dir();
@@ -182,7 +185,14 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
     for (dir, allowed) in [
         (
             &config.data_dir,
-            &["server", "server.restoring", "agent", "admin.kubeconfig", RESTORE_RECORD][..],
+            &[
+                "server",
+                "server.restoring",
+                "agent",
+                "admin.kubeconfig",
+                RESTORE_RECORD,
+                LOST_AND_FOUND,
+            ][..],
         ),
         (&store, &["pki", "lock"][..]),
     ] {
@@ -327,6 +337,7 @@ mod tests {
         ensure_empty(&config).unwrap();
         std::fs::create_dir_all(config.pki_dir()).unwrap();
         std::fs::create_dir_all(config.data_dir.join("agent")).unwrap();
+        std::fs::create_dir_all(config.data_dir.join("lost+found")).unwrap();
         ensure_empty(&config).unwrap();
         std::fs::write(config.data_dir.join("notes"), "").unwrap();
         let error = ensure_empty(&config).unwrap_err().to_string();

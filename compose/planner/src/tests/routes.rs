@@ -397,6 +397,7 @@ fn middlewares_of_traefik_become_annotations() {
         M.body.buffering.maxRequestBodyBytes=2000
         M.gzip.compress=true
         M.login.forwardauth.address=https://sso.b.example/verify
+        M.login.forwardauth.maxResponseBodySize=8192
         M.prefix.addprefix.prefix=/app
         R.www.rule=Host(`www.a.example`)
         R.www.service=noop@internal

@@ -191,7 +191,9 @@ impl Replicas {
         let has_new_roles = entry.replica.roles() != old.roles();
         let is_newly_released =
             entry.replica.is_released(&self.node) && !old.is_released(&self.node);
-        if has_new_roles || is_newly_released {
+        // A standby that has joined again keeps its role.
+        let has_new_address = entry.replica.assignment.address != old.assignment.address;
+        if has_new_roles || is_newly_released || has_new_address {
             entry.due = Duration::ZERO;
             self.assigned.notify_waiters();
         }

@@ -157,6 +157,8 @@ impl<'l, 'a> Middleware<'l, 'a> {
             "forwardauth" => {
                 // The nodes' trusted proxies decide that.
                 self.take("trustforwardheader");
+                // It protects the memory of Traefik, whereas the built-in proxy streams that body.
+                self.take("maxresponsebodysize");
                 let url = self.take("address").unwrap_or_default().into();
                 let headers = items(self.take("authresponseheaders").unwrap_or_default()).collect();
                 set_once(&mut target.auth, Auth { url, headers })?;
