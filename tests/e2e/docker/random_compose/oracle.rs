@@ -1,7 +1,8 @@
 //! Executes steps on a real Docker Engine, which checks the model: `make test-docker`.
 //!
 //! Docker has no releases, routes or nodes. A step that disturbs a command only runs it, and the others of rkube's own
-//! are left out.
+//! are left out. Some seeds find a fault of Compose itself: `down SERVICE` removes the network of stopped containers,
+//! which then cannot start.
 
 use super::model::{Action, Command, Model, PROJECTS, Service, Step};
 use super::project::{READ_SCRIPT, SERVER, compare_container, definitions, states, write_script};
@@ -72,7 +73,9 @@ impl Oracle {
 
     fn run(&mut self, index: usize, command: Command) {
         let output = self.compose(index, &Vec::from_iter(command.to_string().split(' ')));
-        assert_eq!(output.code == 0, self.models[index].accepts(command), "{output:?}");
+        // Unlike rkube, Docker reports a start of nothing as a success if another service has a container.
+        let is_accepted = self.models[index].accepts(Command { service: None, ..command });
+        assert_eq!(output.code == 0, is_accepted, "{output:?}");
         self.models[index].apply(command);
     }
 
