@@ -105,7 +105,9 @@ impl Attempt {
     /// Tries to fill the Secret, and updates the record with the outcome.
     pub async fn obtain(&mut self, current: Option<&Leaf>) {
         let issued = self.issue(current).await;
-        if let (Ok(provider), Some(order)) = (&self.provider, &self.record.order) {
+        if let Ok(provider) = &self.provider
+            && let Some(order) = &self.record.order
+        {
             provider.withdraw(&order.txt_records).await;
         }
         let failure = match issued {

@@ -385,9 +385,11 @@ fn through_dns() {
     ));
     // The public address of the name is unreachable, like that of a router from inside.
     site.until("rkubectl compose exec web nc -w 5 ann.shop.example 443 -e true");
-    for name in ["_acme-challenge.home.example", "shop.home.example"] {
+    let await_removal = |name: &str| {
         site.until(&format!("dig @{OUTSIDE} TXT {name} | grep 'status: NXDOMAIN'"));
-    }
+    };
+    await_removal("_acme-challenge.home.example");
+    await_removal("shop.home.example");
     assert_eq!(site.orders("home", 201), 1, "a wrong key wastes no order");
 
     site.sh(&format!("rkubectl create namespace other; rkubectl -n other create ingress a --rule='a.home.example/*=web:80,tls=a' --annotation={REQUEST}"));
@@ -395,14 +397,11 @@ fn through_dns() {
     site.await_why("ingress/stale", &["is delegated to second.example, which does not have it"]);
 
     // Neither a failed attempt nor a dropped order leaves its record.
-    let has_no_record = |host: &str| {
-        site.until(&format!("dig @{OUTSIDE} TXT _acme-challenge.{host} | grep 'status: NXDOMAIN'"));
-    };
-    has_no_record("stale.example");
+    await_removal("_acme-challenge.stale.example");
     request("dropped", "dropped.stale.example");
     site.until(&format!(
         "dig @{OUTSIDE} +short TXT _acme-challenge.dropped.stale.example | grep ."
     ));
     site.sh("rkubectl delete ingress dropped");
-    has_no_record("dropped.stale.example");
+    await_removal("_acme-challenge.dropped.stale.example");
 }
