@@ -3,9 +3,9 @@
 //! The pod that has filled the disk gets `ENOSPC`, and usually stops writing. The node then releases a portion of its
 //! [reserve](crate::space::reserve). If that is used up too, it first stops the pods that have taken it.
 
-use super::Manager;
 use super::evaluator::Evaluation;
 use super::signal::{Pressure, Signal};
+use super::{Manager, PRESSURE_INTERVAL};
 use crate::space::report;
 use crate::space::reserve::Reserve;
 use anyhow::Result;
@@ -16,19 +16,39 @@ use tokio::task::spawn_blocking;
 /// Enough for a database to shut down.
 const GRACE_SECONDS: i64 = 10;
 
+fn has_disk_pressure(evaluation: &Evaluation) -> bool {
+    evaluation.pressures.contains_key(&Pressure::Disk)
+}
+
 impl Manager {
     pub(super) async fn maintain_reserve(&mut self, evaluation: &Evaluation) {
-        let has_pressure = evaluation.pressures.contains_key(&Pressure::Disk);
-        if let Err(error) = self.release_or_fill(has_pressure).await {
+        if let Err(error) = self.release_or_fill(has_disk_pressure(evaluation)).await {
             tracing::warn!(error = format!("{error:#}"), "failed to maintain the reserve of space");
         }
     }
 
+    /// Under disk pressure, returns once a portion should be released. The manager may have paused for longer.
+    pub(super) async fn wait_for_exhaustion(&self, evaluation: &Evaluation) {
+        if !has_disk_pressure(evaluation) {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(PRESSURE_INTERVAL).await;
+            // The manager's next round repeats a check that has failed, and reports it.
+            if self.needs_release().await.is_ok_and(|is_needed| is_needed) {
+                return;
+            }
+        }
+    }
+
+    async fn needs_release(&self) -> Result<bool> {
+        let reserve = Reserve::new(&self.context.config);
+        spawn_blocking(move || Ok(!reserve.is_empty() && reserve.is_disk_exhausted()?)).await?
+    }
+
     async fn release_or_fill(&mut self, has_pressure: bool) -> Result<()> {
         let reserve = Reserve::new(&self.context.config);
-        let probed = reserve.clone();
-        let is_needed = move || anyhow::Ok(!probed.is_empty() && probed.is_disk_exhausted()?);
-        if spawn_blocking(is_needed).await?? {
+        if self.needs_release().await? {
             return self.release(reserve).await;
         }
         if !has_pressure {

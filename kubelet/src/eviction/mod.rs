@@ -130,6 +130,7 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
         tokio::select! {
             () = tokio::time::sleep(delay.max(took * MIN_IDLE_FACTOR)) => {}
             () = manager.wait_for_shortage_during_builds() => {}
+            () = manager.wait_for_exhaustion(&evaluation) => {}
         }
     }
 }

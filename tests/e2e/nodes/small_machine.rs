@@ -152,11 +152,17 @@ fn stopped_service_returns(site: &Site) {
 
 fn volume_that_fills_the_disk_harms_nothing_else(site: &Site) {
     site.shell("rkubectl docker run -d --name uploader -v uploads:/data base");
+    let portions = || site.shell("ls data/agent/reserve").lines().count();
+    let whole_reserve = portions();
     let fill = "rkubectl docker exec uploader dd if=/dev/zero of=/data/big bs=1M";
     let error = site.0.shell(fill).fails();
     assert!(error.contains("No space left on device"), "{error}");
     site.wait_for_why("node/m", "Largest: volume docker-run/uploads");
     site.shell("rkubectl wait --for=condition=DiskPressure node/m --timeout=60s");
+    // The pressure begins before the disk is full.
+    eventually("the node releases a part of its reserve", 60, || {
+        (portions() < whole_reserve).then_some(())
+    });
     let report = site.shell("rkubectl docker system df -v");
     let is_listed = |line: &str| line.starts_with("Local Volumes") && line.contains("/uploads");
     assert!(report.lines().any(is_listed), "{report}");
