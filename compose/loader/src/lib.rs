@@ -34,6 +34,7 @@ mod short;
 mod tests;
 mod tree;
 mod units;
+mod written;
 mod yaml;
 
 pub use error::{Error, Location, suggestion};
@@ -41,6 +42,7 @@ pub use files::{Disk, Entry, Files, Memory};
 pub use paths::{clean_target, join as join_paths};
 pub use project::{Options, Project, load, project_name};
 pub use settings::{Setting, Syntax, parse_settings};
+pub use written::load_as_written;
 
 /// Variables by name.
 type Environment = std::collections::BTreeMap<String, String>;

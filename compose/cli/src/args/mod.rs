@@ -736,6 +736,9 @@ pub struct ConfigArgs {
     /// Print only the names of the profiles
     #[arg(long)]
     pub profiles: bool,
+    /// Merge the files as they are written, without substituting variables or validating them
+    #[arg(long, conflicts_with_all = ["names", "services", "volumes", "networks", "images", "profiles", "quiet"])]
+    pub no_interpolate: bool,
     /// Only validate the project
     #[arg(long, short = 'q')]
     pub quiet: bool,

@@ -10,6 +10,7 @@ use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::printers::output::list_of;
 use rkube_cli::printers::{json, yaml};
+use rkube_compose_loader::{Disk, load_as_written};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -17,6 +18,12 @@ use std::collections::BTreeSet;
 const SECTIONS: [&str; 6] = ["name", "services", "networks", "volumes", "secrets", "configs"];
 
 pub fn config(ctx: &Context, flags: &ProjectFlags, args: &ConfigArgs) -> Result<()> {
+    if args.no_interpolate {
+        let model = load_as_written(&project::options(flags, &[])?, &Disk).map_err(invalid)?;
+        let is_json = args.output.format == "json";
+        let text = if is_json { json::pretty(&model) } else { project_yaml(&model) };
+        return write(ctx, &args.output, text);
+    }
     let project = project::load(ctx, flags, &args.selected.names)?;
     let mut model = project.printable();
     if !args.selected.names.is_empty() {

@@ -7,6 +7,7 @@ mod errors;
 mod limits;
 mod syntax;
 mod variables;
+mod written;
 
 use crate::{Error, Memory, Options, Project, load};
 use serde_json::Value;
