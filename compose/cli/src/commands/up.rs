@@ -17,7 +17,6 @@ use rkube_cli::context::Context;
 use rkube_cli::error::{Error, INTERRUPTED, Result};
 use rkube_cli::platform::interrupted;
 use rkube_cli::simulation::Simulation;
-use rkube_compose_planner::Plan;
 use rkube_compose_planner::model::Condition;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -261,21 +260,17 @@ async fn attached(
     let finished = CancellationToken::new();
     let control = async {
         let running = async {
+            let plan = &rollout.work.planned.plan;
+            // It starts first, so that it sees the changes that are made meanwhile.
+            let watcher =
+                args.watch.then(|| watch::start(&checked.model, plan, &args.services.names));
             match rollout.execute().await {
                 Err(Error::Exit(INTERRUPTED)) => return Ok(Ending::Interrupted),
                 executed => executed?,
             }
             let ending = until_end(session, tracker, checked, request, args, &earlier);
-            if !args.watch {
-                return ending.await;
-            }
-            let watching = watch_files(
-                session,
-                checked,
-                request,
-                &args.services.names,
-                &rollout.work.planned.plan,
-            );
+            let Some(watcher) = watcher else { return ending.await };
+            let watching = watch_files(session, checked, request, watcher?);
             tokio::select! {
                 ending = ending => ending,
                 result = watching => result.map(|()| Ending::Interrupted),
@@ -422,17 +417,21 @@ pub async fn watch(ctx: &Context, flags: &ProjectFlags, args: &WatchArgs) -> Res
     let images = ImageFlags { build: true, quiet_build: args.quiet, ..ImageFlags::default() };
     let request = Request { services, images, ..Request::default() };
     let session = Session::new(ctx, flags, &checked.project.name).await?;
-    let plan = if args.no_up {
+    let unapplied;
+    let rollout;
+    let watcher = if args.no_up {
         let mut inputs = checked.inputs(&request.services)?;
         inputs.binds = locate_binds(&session, &checked, false).await?;
-        Planned::new(&session, &checked, &inputs, None)?.plan
+        unapplied = Planned::new(&session, &checked, &inputs, None)?;
+        watch::start(&checked.model, &unapplied.plan, names)?
     } else {
-        let rollout = begin(&session, &checked, &request).await?;
+        rollout = begin(&session, &checked, &request).await?;
+        let watcher = watch::start(&checked.model, &rollout.work.planned.plan, names);
         rollout.execute().await?;
-        rollout.work.planned.plan
+        watcher?
     };
     tokio::select! {
-        result = watch_files(&session, &checked, &request, names, &plan) => result,
+        result = watch_files(&session, &checked, &request, watcher) => result,
         () = session.interrupted() => Ok(()),
     }
 }
@@ -441,8 +440,7 @@ async fn watch_files(
     session: &Session<'_>,
     checked: &Checked,
     request: &Request,
-    services: &[String],
-    plan: &Plan,
+    watcher: watch::Watcher<'_>,
 ) -> Result<()> {
     let rebuild = async |service: &str, recreate: Recreate| {
         let services = checked.model.select([service], false);
@@ -454,5 +452,5 @@ async fn watch_files(
         };
         begin(session, checked, &request).await?.execute().await
     };
-    watch::watch(session.ctx, watch::Watch { model: &checked.model, plan, services }, rebuild).await
+    watch::apply_changes(session.ctx, watcher, rebuild).await
 }

@@ -17,24 +17,20 @@ use futures::future::try_join_all;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_compose_planner::model::WatchAction;
-use rkube_compose_planner::{Model, Plan};
+use rkube_compose_planner::{Model, Plan, Upload};
 use rules::Rule;
 use std::path::Path;
 
-/// What to watch.
-pub struct Watch<'a> {
-    pub model: &'a Model,
-    pub plan: &'a Plan,
-    /// All services of the plan if it is empty.
-    pub services: &'a [String],
+/// The files of some services, whose changes are collected from its creation on.
+pub struct Watcher<'a> {
+    plan: &'a Plan,
+    events: Events,
+    services: Vec<Service<'a>>,
+    uploads: Vec<&'a Upload>,
 }
 
-/// Watches until it fails or is dropped. `rebuild` builds a service's image and brings the service up.
-pub async fn watch(
-    ctx: &Context,
-    Watch { model, plan, services: selected }: Watch<'_>,
-    rebuild: impl AsyncFn(&str, Recreate) -> Result<()>,
-) -> Result<()> {
+/// Begins to watch the `selected` services of a plan, or all if there are none.
+pub fn start<'a>(model: &Model, plan: &'a Plan, selected: &[String]) -> Result<Watcher<'a>> {
     let is_selected = |name: &String| selected.is_empty() || selected.contains(name);
     let planned =
         Vec::from_iter(plan.services.iter().filter(|service| is_selected(&service.record.name)));
@@ -49,7 +45,7 @@ pub async fn watch(
         return Err(Error::msg("none of the selected services has a `develop.watch` section"));
     }
     // Watching starts before the first scan, so that no change is missed.
-    let mut events = Events::watch(sources)?;
+    let events = Events::watch(sources)?;
     let mut services = Vec::new();
     for service in planned {
         let name = &service.record.name;
@@ -58,6 +54,15 @@ pub async fn watch(
             Containers { namespace: &plan.namespace, selector, name: &service.record.container };
         services.push(Service { name, containers, rules: Rule::of_service(model, name)? });
     }
+    Ok(Watcher { plan, events, services, uploads: uploads.collect() })
+}
+
+/// Applies changes until it fails or is dropped. `rebuild` builds a service's image and brings the service up.
+pub async fn apply_changes(
+    ctx: &Context,
+    Watcher { plan, mut events, mut services, uploads }: Watcher<'_>,
+    rebuild: impl AsyncFn(&str, Recreate) -> Result<()>,
+) -> Result<()> {
     let mut uploaders = Vec::new();
     for upload in uploads {
         let mut uploader = Uploader::open(ctx, &plan.namespace, upload).await?;
