@@ -42,9 +42,14 @@ impl Planner<'_> {
 
     fn add_init_containers(&self, member: &Member, mounts: &Mounts, pod: &mut Pod) {
         let hooks = member.key.items("pre_start", &member.service.pre_start);
+        let has_replicas =
+            !member.is_one_off && self.replicas(self.model.pod_owner(member.name)) > 1;
         for ((key, hook), number) in hooks.into_iter().zip(1..) {
-            if !hook.per_replica && member.service.replicas() > 1 {
-                key.warn("the hook runs for every replica, not once for the service");
+            if has_replicas && !hook.per_replica {
+                key.reject(
+                    "the hook would run for every replica at once; permit that with `per_replica: true`, or make it a \
+                     service on which this one depends with `service_completed_successfully`",
+                );
             }
             // The loader fills in the service's image where the hook has none.
             let has_service_image = hook.image == member.service.image;

@@ -230,6 +230,15 @@ fn restrictions_without_a_field_become_options() {
 }
 
 #[test]
+fn pre_start_hook_of_several_replicas_must_be_meant_for_each() {
+    let once = "pre_start: [{command: [migrate]}]";
+    let rejected = rejections(&web(&format!("{once}, scale: 2")));
+    assert!(rejected[0].contains("would run for every replica"), "{rejected:?}");
+    planned(&web(once));
+    planned(&web("pre_start: [{command: [prepare], per_replica: true}], scale: 2"));
+}
+
+#[test]
 fn pre_start_hook_without_an_image_runs_as_its_service() {
     let text =
         web("user: '1:2', entrypoint: [], command: [serve], pre_start: [{command: [migrate]}]");
