@@ -135,8 +135,13 @@ fn reverse_proxy(model: &Model, directive: &Directive) -> Translated {
 
 /// Applies an option of `reverse_proxy`. `None` if it has no translation.
 fn set_option(target: &mut Target, option: &Directive) -> Option<()> {
+    let name = *option.path.last()?;
+    // The built-in proxy streams every response, and sets this header.
+    if name == "flush_interval" || name == "header_up" && sets_real_ip(&option.label.value) {
+        return Some(());
+    }
     let words = option.words()?;
-    match (*option.path.last()?, &words[..]) {
+    match (name, &words[..]) {
         ("lb_policy", ["cookie"]) => target.is_sticky = true,
         ("lb_policy", ["cookie", name]) => {
             target.is_sticky = true;
@@ -147,6 +152,11 @@ fn set_option(target: &mut Target, option: &Directive) -> Option<()> {
         _ => return None,
     }
     Some(())
+}
+
+fn sets_real_ip(value: &str) -> bool {
+    let words = Vec::from_iter(value.split_whitespace());
+    matches!(words[..], [name, "{remote_host}" | "{http.request.remote.host}"] if name.eq_ignore_ascii_case("x-real-ip"))
 }
 
 /// Translates `redir URL [STATUS]` for a whole site.

@@ -3,6 +3,8 @@
 use super::proxy::Label;
 use crate::model::Auth;
 use crate::model::route::Target;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use std::collections::BTreeMap;
 
 /// The units of Caddy's sizes.
@@ -90,6 +92,12 @@ pub fn header(words: &[&str]) -> Option<(String, String)> {
     is_plain.then(|| (name.to_ascii_lowercase(), value.into()))
 }
 
+/// Caddy also accepts a hash in base64, which has no `$`.
+fn password_hash(value: &str) -> String {
+    let decoded = STANDARD.decode(value).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    decoded.unwrap_or_else(|| value.to_owned())
+}
+
 /// The settings of one host.
 #[derive(Default)]
 pub struct Site {
@@ -114,7 +122,7 @@ impl Site {
                 _ = self.users.get_or_insert_default()
             }
             ["basic_auth" | "basicauth", user] => {
-                self.users.get_or_insert_default().push(format!("{user}:{value}"))
+                self.users.get_or_insert_default().push(format!("{user}:{}", password_hash(value)))
             }
             ["forward_auth"] => {
                 let auth = forward_auth(directive)?;

@@ -132,7 +132,7 @@ impl<'a> Parser<'a> {
         let for_paths = |paths| Some(Match { paths, ..Match::default() });
         let matcher = |argument: &str| match function.to_ascii_lowercase().as_str() {
             "host" if argument.parse::<Ipv4Addr>().is_ok() => for_host(argument.into()),
-            "host" => for_host(host(argument)?),
+            "host" => for_host(host_or_wildcard(argument)?),
             "path" if prefix(argument).is_some() => {
                 for_paths(Paths { prefix: argument.into(), is_exact: true })
             }

@@ -35,6 +35,34 @@ pub fn routes(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
+fn settings_that_need_nothing_new_are_accepted() {
+    let caddy = "caddy=a.example
+        caddy.reverse_proxy={{upstreams 3000}}
+        caddy.reverse_proxy.flush_interval=-1
+        caddy.reverse_proxy.header_up=X-Real-IP {remote_host}
+        caddy.basic_auth.ann=e1NIQX1xVXFQNWN5eG02WWNUQWh6MDVIcGg1Z3Z1OU09";
+    assert_eq!(
+        routes(&planned(&project(CADDY, caddy))),
+        ["https://a.example 3000 acme redirect auth"]
+    );
+
+    let strategy = "--entrypoints.web.http.underscoreHeadersStrategy=delete, --providers.docker";
+    let traefik = TRAEFIK.replace("--providers.docker", strategy);
+    let labels = "R.a.rule=Host(`*.a.example`)
+        R.a.entrypoints=web
+        R.a.middlewares=m
+        M.m.headers.accessControlAllowOriginList=*
+        M.m.headers.accessControlAllowCredentials=true";
+    let text = project(&traefik, labels);
+    assert_eq!(routes(&planned(&text)), ["http://*.a.example 3000"]);
+    let warnings = warnings(&text).join("\n");
+    assert!(
+        warnings.contains("with underscores") && warnings.contains("no credentials"),
+        "{warnings}"
+    );
+}
+
+#[test]
 fn site_starts_first_only_where_that_is_safe() {
     assert_eq!(routes(&planned(&web(SITE))), ["https://shop.example 8000 acme redirect"]);
     for (keys, strategy) in [

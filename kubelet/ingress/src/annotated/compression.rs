@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE,
-    CONTENT_TYPE, ETAG, VARY,
+    CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, VARY,
 };
 use http::{HeaderMap, HeaderValue, Method, Request};
 use http_body::{Body, Frame};
@@ -22,6 +22,35 @@ use std::task::{Context, Poll};
 const MIN_BYTES: u64 = 1024;
 /// Higher levels gain little for the time that they take from the other connections of the thread.
 const LEVEL: Compression = Compression::new(4);
+/// Replaces the closing quote of a strong ETag, which stands for the exact bytes. A weak tag would never satisfy `If-Match`.
+const GZIP_TAG_END: &str = "-rkube-gzip\"";
+
+/// Gives a response the ETag of its compressed form.
+pub fn mark_tag(headers: &mut HeaderMap) {
+    if let Some(tag) = headers.get_mut(ETAG)
+        && !tag.as_bytes().starts_with(b"W/")
+        && let Some(start) = tag.as_bytes().strip_suffix(b"\"")
+        && let Ok(marked) = HeaderValue::from_bytes(&[start, GZIP_TAG_END.as_bytes()].concat())
+    {
+        *tag = marked;
+    }
+}
+
+/// Gives the conditions of a request the application's own ETags. Returns whether one was marked.
+pub fn restore_tags(headers: &mut HeaderMap) -> bool {
+    let mut has_marked = false;
+    for (name, tags) in headers.iter_mut() {
+        if [IF_MATCH, IF_NONE_MATCH].contains(name)
+            && let Ok(text) = tags.to_str()
+            && text.contains(GZIP_TAG_END)
+            && let Ok(restored) = text.replace(GZIP_TAG_END, "\"").parse()
+        {
+            *tags = restored;
+            has_marked = true;
+        }
+    }
+    has_marked
+}
 
 /// Whether the response to a request may have a body in gzip.
 pub fn is_accepted<B>(request: &Request<B>) -> bool {
@@ -51,13 +80,7 @@ pub fn apply(mut reply: Reply, is_accepted: bool, site: &Arc<Site>) -> Reply {
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
-    // A strong validator stands for the exact bytes.
-    if let Some(tag) = headers.get_mut(ETAG)
-        && !tag.as_bytes().starts_with(b"W/")
-        && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())
-    {
-        *tag = weak;
-    }
+    mark_tag(headers);
     reply.map(|body| {
         let encoder = Some(GzEncoder::new(Vec::new(), LEVEL));
         ResponseBody::Boxed(

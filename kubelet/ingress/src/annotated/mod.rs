@@ -64,7 +64,7 @@ pub async fn serve(
     routing: &Routing,
     (route, rule): (Route, &AnnotatedRule),
     client: &Client,
-    request: Request<Upload>,
+    mut request: Request<Upload>,
 ) -> Reply {
     let uri = request.uri().clone();
     let authority = client.host.to_str().unwrap_or_default();
@@ -78,12 +78,18 @@ pub async fn serve(
     let options = &*routing.table.options[route.ingress];
     let exchange = Exchange { connection, routing, route, rule, options, client, variables };
     let cors = cors::headers(&options.cors, request.headers());
-    let is_preflight = cors.is_some() && request.method() == Method::OPTIONS;
+    let is_preflight = cors.is_some() && cors::is_preflight(&request);
     let accepts_gzip = options.extensions.compresses && compression::is_accepted(&request);
+    let has_gzip_tag =
+        options.extensions.compresses && compression::restore_tags(request.headers_mut());
     let mut reply = exchange.run(request, is_preflight).await.unwrap_or_else(|reply| *reply);
     cors::apply(&options.cors, cors, reply.headers_mut());
     exchange.edit_response(reply.headers_mut());
     if !options.extensions.compresses {
+        return reply;
+    }
+    if has_gzip_tag && reply.status() == StatusCode::NOT_MODIFIED {
+        compression::mark_tag(reply.headers_mut());
         return reply;
     }
     compression::apply(reply, accepts_gzip, routing.site(Some(route.ingress)))

@@ -264,7 +264,9 @@ async fn cors_preflights_need_no_password() {
     let cors = ("enable-cors", "true");
     let harness = proxy("/", &[cors, BASIC[0], BASIC[1]]).await;
     let lines = ["access-control-allow-origin: *", "access-control-max-age: 1728000"];
-    check(&send(&harness, "OPTIONS /", "origin: https://a.example\r\n").await, 204, &lines);
+    let preflight = "origin: https://a.example\r\naccess-control-request-method: PUT\r\n";
+    check(&send(&harness, "OPTIONS /", preflight).await, 204, &lines);
+    check(&send(&harness, "OPTIONS /", "origin: https://a.example\r\n").await, 401, &lines);
     check(&send(&harness, "GET /", "").await, 401, &lines);
     let harness = proxy("/", &[cors, ("cors-allow-origin", "https://*.a.example, http://b")]).await;
     for (origin, is_allowed) in [

@@ -150,12 +150,38 @@ async fn longer_path_wins_against_the_expression_of_a_shorter_one() {
     }
 }
 
-async fn fetch(harness: &Harness, path: &str, encodings: &str) -> Response<Incoming> {
+async fn fetch(harness: &Harness, path: &str, (name, value): (&str, &str)) -> Response<Incoming> {
     let stream = TcpStream::connect(harness.http).await.unwrap();
     let (mut sender, _) = rkube_transport::http::handshake(stream).await.unwrap();
-    let request =
-        Request::get(path).header("host", "app.example").header("accept-encoding", encodings);
+    let request = Request::get(path).header("host", "app.example").header(name, value);
     sender.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_tag_of_a_compressed_response_satisfies_conditions() {
+    let application = application(|request: Request<Incoming>| {
+        let has_tag = |name| request.headers().get(name).is_some_and(|tag| tag == "\"1\"");
+        let status = if has_tag("if-match") {
+            204
+        } else if has_tag("if-none-match") {
+            304
+        } else {
+            412
+        };
+        let response = Response::builder().status(status).header("etag", "\"1\"");
+        std::future::ready(response.body(Full::new(Bytes::new())).unwrap())
+    });
+    let harness = proxy(application.await, &[(COMPRESS, "true")]);
+    for (condition, tag, status, response_tag) in [
+        ("if-match", "\"1-rkube-gzip\"", 204, "\"1\""),
+        ("if-match", "\"2-rkube-gzip\"", 412, "\"1\""),
+        ("if-none-match", "\"1-rkube-gzip\"", 304, "\"1-rkube-gzip\""),
+        ("if-none-match", "\"1\"", 304, "\"1\""),
+    ] {
+        let response = fetch(&harness, "/", (condition, tag)).await;
+        assert_eq!(response.status(), status, "{condition}: {tag}");
+        assert_eq!(response.headers()["etag"], response_tag, "{condition}: {tag}");
+    }
 }
 
 #[tokio::test]
@@ -183,7 +209,9 @@ async fn only_long_text_is_compressed_and_only_for_clients_that_accept_it() {
         ("image/png", 2000, "gzip", false),
     ] {
         let (head, body) =
-            fetch(&harness, &format!("/{kind},{length}"), encodings).await.into_parts();
+            fetch(&harness, &format!("/{kind},{length}"), ("accept-encoding", encodings))
+                .await
+                .into_parts();
         let mut body = body.collect().await.unwrap().to_bytes().to_vec();
         assert_eq!(
             head.headers.contains_key("content-encoding"),
@@ -193,7 +221,7 @@ async fn only_long_text_is_compressed_and_only_for_clients_that_accept_it() {
         if is_compressed {
             assert_eq!(
                 [&head.headers["etag"], &head.headers["vary"]],
-                ["W/\"1\"", "accept-encoding"]
+                ["\"1-rkube-gzip\"", "accept-encoding"]
             );
             let mut decoder = GzDecoder::new(Vec::new());
             decoder.write_all(&body).unwrap();
@@ -220,7 +248,7 @@ async fn compressed_stream_delivers_each_part_at_once() {
         )
     });
     let harness = proxy(application.await, &[(COMPRESS, "true")]);
-    let mut body = fetch(&harness, "/", "gzip").await.into_body();
+    let mut body = fetch(&harness, "/", ("accept-encoding", "gzip")).await.into_body();
     let mut decoder = GzDecoder::new(Vec::new());
     while let Some(frame) =
         tokio::time::timeout(TIMEOUT, body.frame()).await.expect("the first part is held back")

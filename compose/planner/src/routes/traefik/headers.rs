@@ -103,6 +103,10 @@ fn cors(middleware: &mut Middleware, target: &mut Target) -> Result<(), Problem>
     // The response varies by origin whenever it depends on it.
     middleware.take("addvaryheader");
     let credentials = middleware.take_flag("accesscontrolallowcredentials");
+    if credentials && items(origins).any(|origin| origin == "*") {
+        middleware
+            .warn("browsers send no credentials where all origins are allowed; list the origins");
+    }
     // The defaults of ingress-nginx allow more than browsers do without these headers.
     let mut list = |field, default| {
         middleware.take(field).filter(|value| !value.is_empty()).unwrap_or(default).to_owned()

@@ -83,6 +83,10 @@ impl<'l, 'a> Middleware<'l, 'a> {
         }
     }
 
+    pub fn warn(&self, message: &str) {
+        self.first.key.warn(message);
+    }
+
     fn ignore_rest(&mut self, reason: &str) {
         self.ignore(|_| true, reason);
     }

@@ -85,6 +85,10 @@ impl EntryPoint {
                 self.middlewares += &format!(",{value}");
             }
             ["http", "encodedcharacters", _] if is_true(value) => {}
+            ["http", "underscoreheadersstrategy"] if value == "keep" => {}
+            ["http", "underscoreheadersstrategy"] if value == "delete" => {
+                key.warn("only the headers that the built-in proxy sets are removed if they are spelled with underscores");
+            }
             ["forwardedheaders", ..] => {
                 key.warn("ignored: list the proxies in `--ingress-trusted-proxies` of each node")
             }
