@@ -71,8 +71,13 @@ impl Dockerfile {
     }
 
     fn find_stage(&self, name: &str) -> Option<usize> {
+        self.find_stage_before(self.stages.len(), name)
+    }
+
+    /// As in BuildKit, a later stage takes the name of an earlier one.
+    fn find_stage_before(&self, index: usize, name: &str) -> Option<usize> {
         let name = name.to_lowercase();
-        self.stages.iter().position(|stage| stage.name.as_ref() == Some(&name))
+        self.stages[..index].iter().rposition(|stage| stage.name.as_ref() == Some(&name))
     }
 }
 
@@ -214,8 +219,10 @@ impl<'a> Planner<'a> {
         if self.replacement(definition).is_some() {
             return Vec::new();
         }
-        let base =
-            self.base(definition).ok().and_then(|(name, _)| self.dockerfile.find_stage(&name));
+        let base = self
+            .base(definition)
+            .ok()
+            .and_then(|(name, _)| self.dockerfile.find_stage_before(index, &name));
         let sources = definition.instructions.iter().flat_map(source_names);
         let read = sources.filter_map(|name| self.source_stage(&name));
         base.into_iter().chain(read).filter(|used| *used < index).collect()
@@ -279,9 +286,7 @@ impl<'a> Planner<'a> {
             steps: Vec::new(),
             image: Image::default(),
         };
-        if let Some(parent) =
-            self.dockerfile.find_stage(&reference).filter(|parent| *parent < index)
-        {
+        if let Some(parent) = self.dockerfile.find_stage_before(index, &reference) {
             stage.base = Root::Stage(self.stage(parent)?);
             return Ok((stage, self.finished[&parent].1.child()));
         }

@@ -101,9 +101,7 @@ impl Dockerfile {
             let error = |message: String| Error::at(name, number, message);
             match (parse_line(&line, escape).map_err(error)?, stages.last_mut()) {
                 (Parsed::From { base, name }, _) => {
-                    name.iter()
-                        .try_for_each(|name| check_stage_name(name, &stages))
-                        .map_err(error)?;
+                    name.iter().try_for_each(|name| check_stage_name(name)).map_err(error)?;
                     stages.push(Definition { from: line, base, name, instructions: Vec::new() });
                 }
                 (Parsed::Other(kind), Some(stage)) => {
@@ -161,7 +159,7 @@ fn is_standard_front_end(image: &str) -> bool {
         && components.next() == Some("docker")
 }
 
-fn check_stage_name(name: &str, earlier: &[Definition]) -> Result<(), String> {
+fn check_stage_name(name: &str) -> Result<(), String> {
     let is_valid = name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if !is_valid {
@@ -169,12 +167,7 @@ fn check_stage_name(name: &str, earlier: &[Definition]) -> Result<(), String> {
             "invalid stage name {name:?}: expected a letter, then letters, digits, \"-\", \"_\" or \".\""
         ));
     }
-    match earlier.iter().find(|stage| stage.name.as_deref() == Some(name)) {
-        Some(stage) => {
-            Err(format!("line {} already defines the stage {name:?}", stage.from.number))
-        }
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// Parses the instruction of an `ONBUILD`, which runs after the `FROM` on line `number`.

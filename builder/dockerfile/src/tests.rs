@@ -316,13 +316,19 @@ fn context_filter_is_exact_unless_a_source_depends_on_an_image() {
 }
 
 #[test]
+fn a_later_stage_takes_the_name_of_an_earlier_one() {
+    let text = "FROM a AS x\nFROM b AS x\nFROM x AS X\nFROM scratch\nCOPY --from=x a b";
+    let plan = plan_with(text, &Options::default());
+    assert_eq!(Vec::from_iter(plan.stages.iter().map(|stage| stage.line)), [2, 3, 4]);
+}
+
+#[test]
 fn errors_name_the_line_and_the_cause() {
     for (text, line, cause) in [
         ("# escape=\\\n# syntax=example.com/earthly:1\nFROM a", 2, "front end"),
         ("# escape=x\nFROM a", 1, "invalid escape"),
         ("RUN x", 1, "must follow a FROM"),
         ("FROM a\n\nCOPPY a b", 3, "unknown instruction"),
-        ("FROM a AS x\nFROM b AS X", 2, "line 1 already defines"),
         ("FROM $UNSET", 1, "is empty"),
         ("ARG V\nFROM node:$V", 2, "valid image name"),
         (

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
+use rkube_cri::oci::Platform;
 use rkube_kubelet::host::oci_runtime::{self, Choice, OciRuntime, RUNC_HANDLER};
 use rkube_kubelet::host::processes::Process;
 use rkube_kubelet::host::{overlay, processes};
@@ -413,8 +414,13 @@ impl Containerd {
         }
         // TOML allows each table only once.
         let nri = if added.contains(NRI) { String::new() } else { nri(&self.dir) };
-        let general = config(&self.dir, self.selinux, self.snapshotter());
-        Ok(format!("{general}{}{nri}{added}", self.runtimes()))
+        let (snapshotter, unpacking) = if self.supports_overlays() {
+            ("", String::new())
+        } else {
+            (NATIVE_SNAPSHOTTER, native_unpacking())
+        };
+        let general = config(&self.dir, self.selinux, snapshotter);
+        Ok(format!("{general}{}{nri}{unpacking}{added}", self.runtimes()))
     }
 
     /// The name of the default runtime handler, followed by the tables of the handlers.
@@ -440,19 +446,29 @@ impl Containerd {
         format!("    default_runtime_name = \"{default}\"\n{}{crun}", handler(RUNC_HANDLER, "runc"))
     }
 
-    /// The line that selects the snapshotter, if the default does not work on the file system of containerd's
-    /// directory. The kubelet reports any other obstacle to overlayfs.
-    fn snapshotter(&self) -> &'static str {
+    /// Whether the default snapshotter works on the file system of containerd's directory. The kubelet reports any other
+    /// obstacle to overlayfs.
+    fn supports_overlays(&self) -> bool {
         if overlay::is_supported_in(&self.dir.join("root")).unwrap_or(true) {
-            return "";
+            return true;
         }
         tracing::warn!(
             dir = %self.dir.display(),
             "overlayfs does not support this file system, so each container gets a copy of its \
              image; put the data directory on ext4, XFS or a container volume to avoid that"
         );
-        "    snapshotter = \"native\"\n"
+        false
     }
+}
+
+const NATIVE_SNAPSHOTTER: &str = "    snapshotter = \"native\"\n";
+
+/// From containerd 2.1 on, the transfer service pulls, and unpacks only for the snapshotters that it lists.
+fn native_unpacking() -> String {
+    let Platform { os, architecture } = Platform::host();
+    format!(
+        "[[plugins.\"io.containerd.transfer.v1.local\".unpack_config]]\n    platform = \"{os}/{architecture}\"\n{NATIVE_SNAPSHOTTER}"
+    )
 }
 
 /// Identifies the file of containerd in `PATH`, and its version.

@@ -87,6 +87,12 @@ impl Platform {
         };
         Self { architecture: architecture.to_owned(), os: "linux".to_owned() }
     }
+
+    /// Whether `other` is its 32-bit form, to which containerd falls back.
+    fn is_wider_than(&self, other: &Platform) -> bool {
+        let architectures = (self.architecture.as_str(), other.architecture.as_str());
+        self.os == other.os && matches!(architectures, ("amd64", "386") | ("arm64", "arm"))
+    }
 }
 
 impl Manifest {
@@ -109,7 +115,11 @@ impl Index {
         platform: &'a Platform,
     ) -> impl Iterator<Item = &'a Descriptor> {
         let exact = self.manifests.iter().filter(|m| m.platform.as_ref() == Some(platform));
-        exact.chain(self.manifests.iter().filter(|m| m.platform.is_none()))
+        let narrower = self
+            .manifests
+            .iter()
+            .filter(|m| m.platform.as_ref().is_some_and(|of| platform.is_wider_than(of)));
+        exact.chain(narrower).chain(self.manifests.iter().filter(|m| m.platform.is_none()))
     }
 }
 
@@ -142,11 +152,13 @@ mod tests {
         let index = json!({"manifests": [
             entry("any", json!(null)),
             entry("attestation", json!({"os": "unknown", "architecture": "unknown"})),
+            entry("32", json!({"os": "linux", "architecture": "arm", "variant": "v7"})),
+            entry("386", json!({"os": "linux", "architecture": "386"})),
             entry("arm", json!({"os": "linux", "architecture": "arm64", "variant": "v8"})),
         ]});
         let index: Index = serde_json::from_value(index).unwrap();
         let arm = Platform { architecture: "arm64".into(), os: "linux".into() };
-        assert_eq!(Vec::from_iter(index.candidates(&arm).map(|m| &m.digest)), ["arm", "any"]);
+        assert_eq!(Vec::from_iter(index.candidates(&arm).map(|m| &m.digest)), ["arm", "32", "any"]);
     }
 
     #[test]
