@@ -36,6 +36,8 @@ main() {
     Darwin) product=rkubectl system=darwin programs=rkubectl ;;
     *) fail "unsupported operating system $(uname -s)" ;;
     esac
+    # A 32-bit system may have a 64-bit kernel.
+    [ "$(getconf LONG_BIT)" != 32 ] || fail "this is a 32-bit system; install its 64-bit edition"
     case $(uname -m) in
     x86_64) machine=x86_64 ;;
     aarch64 | arm64) machine=aarch64 ;;

@@ -10,12 +10,13 @@ use rkube_wire::machine::{Facts, RestoreRecord, Role};
 use serde::de::DeserializeOwned;
 
 /// Prints the architecture, the init system and the package manager on one line each. It needs no rkube.
-const PLATFORM_SCRIPT: &str = "uname -m; if [ -d /run/systemd/system ]; then echo systemd; else echo; fi; \
+const PLATFORM_SCRIPT: &str = "[ \"$(getconf LONG_BIT)\" != 32 ] || printf '32-bit '; uname -m; \
+    if [ -d /run/systemd/system ]; then echo systemd; else echo; fi; \
     command -v apt-get || command -v dnf || echo";
 
 pub struct Machine {
     pub ssh: Ssh,
-    /// As `uname -m` prints it.
+    /// As `uname -m` prints it. It begins with `32-bit` for such a system, which may have a 64-bit kernel.
     pub architecture: String,
     /// The path of apt-get or dnf, or empty.
     pub package_manager: String,
