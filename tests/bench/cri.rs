@@ -54,14 +54,21 @@ impl Plain {
         runtime.remove_sandbox(&pod.sandbox).await.expect("remove sandbox");
     }
 
+    pub async fn up_all(&self, count: usize, at_once: usize) -> Vec<PlainPod> {
+        let names: Vec<String> = (0..count).map(|n| format!("plain-{at_once}-{n}")).collect();
+        stream::iter(&names).map(|name| self.up(name)).buffer_unordered(at_once).collect().await
+    }
+
+    pub async fn down_all(&self, pods: Vec<PlainPod>) {
+        stream::iter(pods).for_each_concurrent(4, |pod| self.down(pod)).await;
+    }
+
     /// Returns the seconds until `count` pods run, starting `at_once` concurrently. Removes the pods afterwards.
     pub async fn many(&self, count: usize, at_once: usize) -> f64 {
         let began = Instant::now();
-        let names: Vec<String> = (0..count).map(|n| format!("plain-{at_once}-{n}")).collect();
-        let ups = stream::iter(&names).map(|name| self.up(name)).buffer_unordered(at_once);
-        let pods: Vec<PlainPod> = ups.collect().await;
+        let pods = self.up_all(count, at_once).await;
         let took = began.elapsed().as_secs_f64();
-        stream::iter(pods).for_each_concurrent(4, |pod| self.down(pod)).await;
+        self.down_all(pods).await;
         took
     }
 }

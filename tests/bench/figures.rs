@@ -131,6 +131,7 @@ const GROUPS: &[Group] = &[
     group("builds-two-nodes", true, || show(builds::on_two_nodes())),
     group("builds-beside-site", true, || show(beside_build::latency())),
     group("docker", true, || show(docker::commands())),
+    group("docker-floor", true, || show(docker::floor::measure())),
     group("idle", true, || show(node::idle())),
 ];
 

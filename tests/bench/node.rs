@@ -17,7 +17,7 @@ const ROUNDS: usize = 20;
 const REPLICAS: usize = 20;
 const DEPLOYMENT_ROUNDS: usize = 5;
 /// Time for the agent to catch up after SIGCONT.
-const CATCH_UP_DELAY: Duration = Duration::from_millis(200);
+pub const CATCH_UP_DELAY: Duration = Duration::from_millis(200);
 /// Time for a cluster to settle before it counts as idle.
 const SETTLE_DELAY: Duration = Duration::from_secs(10);
 const IDLE_PERIOD: Duration = Duration::from_secs(30);
@@ -54,7 +54,7 @@ pub fn pods() -> Vec<Measurement> {
     results
 }
 
-fn signal(pid: u32, name: &str) {
+pub fn signal(pid: u32, name: &str) {
     let status = Command::new("kill").args([name, &pid.to_string()]).status();
     assert!(status.expect("kill").success());
 }

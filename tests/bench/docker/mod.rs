@@ -2,6 +2,7 @@
 //!
 //! Each time is rkube's median in percent of Docker's.
 
+pub mod floor;
 mod resources;
 
 use crate::builds::{BASE_IMAGE, rkubectl};
@@ -60,6 +61,39 @@ fn succeed(command: &mut Command) {
 }
 
 impl Bench {
+    /// Starts both stacks, and gives them the image.
+    fn start() -> Self {
+        let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/docker");
+        let packages = std::env::var_os(PACKAGES_VARIABLE).map_or(default, PathBuf::from);
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = Engine::start(&packages);
+        let up = Up::start(1);
+        let bench =
+            Bench { up, engine, dir, samples: Vec::new(), load_peak_mb: 0.0, figures: Vec::new() };
+        let dockerfile = format!("FROM {BASE_IMAGE}\nUSER 0\nENTRYPOINT []\n");
+        fs::write(bench.path("Dockerfile"), dockerfile).expect("a file");
+        succeed(&mut bench.command(Side::Rkube, &format!("build -t {IMAGE} .")));
+        succeed(&mut bench.command(Side::Rkube, &format!("save -o image.tar {IMAGE}")));
+        succeed(&mut bench.command(Side::Docker, "load -i image.tar"));
+        bench
+    }
+
+    fn finish(self) -> Vec<Measurement> {
+        self.up.stop();
+        let compare = |(name, goal, sides): (&'static str, f64, [Vec<f64>; 2])| {
+            let [ours, theirs] = sides.map(median);
+            let note = format!("{ours:.0} ms; Docker: {theirs:.0} ms");
+            Measurement {
+                name,
+                value: 100.0 * ours / theirs,
+                unit: "%",
+                target: Target::Below(goal),
+                note,
+            }
+        };
+        self.samples.into_iter().map(compare).chain(self.figures).collect()
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -90,18 +124,30 @@ impl Bench {
         turns(1).for_each(|(_, side)| succeed(&mut self.command(side, line)));
     }
 
-    fn time(&mut self, name: &'static str, goal: f64, side: Side, line: &str) {
+    fn time(&mut self, name: &'static str, goal: f64, side: Side, line: &str) -> f64 {
         let mut command = self.command(side, line);
-        self.record(name, goal, side, || succeed(&mut command));
+        self.record(name, goal, side, || succeed(&mut command))
     }
 
-    fn record(&mut self, name: &'static str, goal: f64, side: Side, operation: impl FnOnce()) {
+    /// Returns the milliseconds.
+    fn record(
+        &mut self,
+        name: &'static str,
+        goal: f64,
+        side: Side,
+        operation: impl FnOnce(),
+    ) -> f64 {
         // The work that follows the previous command must not count.
         sh("sync");
         std::thread::sleep(Duration::from_millis(200));
         let began = Instant::now();
         operation();
         let milliseconds = began.elapsed().as_secs_f64() * 1000.0;
+        self.add_sample(name, goal, side, milliseconds);
+        milliseconds
+    }
+
+    fn add_sample(&mut self, name: &'static str, goal: f64, side: Side, milliseconds: f64) {
         let known = self.samples.iter().position(|(known, ..)| *known == name);
         let index = known.unwrap_or_else(|| {
             self.samples.push((name, goal, Default::default()));
@@ -284,19 +330,7 @@ fn peak_memory(command: &mut Command) -> f64 {
 }
 
 pub fn commands() -> Vec<Measurement> {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/docker");
-    let packages = std::env::var_os(PACKAGES_VARIABLE).map_or(default, PathBuf::from);
-    let dir = tempfile::tempdir().expect("a directory");
-    let engine = Engine::start(&packages);
-    let up = Up::start(1);
-    let mut bench =
-        Bench { up, engine, dir, samples: Vec::new(), load_peak_mb: 0.0, figures: Vec::new() };
-    let dockerfile = format!("FROM {BASE_IMAGE}\nUSER 0\nENTRYPOINT []\n");
-    fs::write(bench.path("Dockerfile"), dockerfile).expect("a file");
-    succeed(&mut bench.command(Side::Rkube, &format!("build -t {IMAGE} .")));
-    succeed(&mut bench.command(Side::Rkube, &format!("save -o image.tar {IMAGE}")));
-    succeed(&mut bench.command(Side::Docker, "load -i image.tar"));
-
+    let mut bench = Bench::start();
     bench.memory("memory, idle");
     bench.lifecycle();
     bench.published_port();
@@ -305,19 +339,6 @@ pub fn commands() -> Vec<Measurement> {
     bench.builds();
     bench.images();
     bench.many_containers();
-    bench.up.stop();
-
-    let compare = |(name, goal, sides): (&'static str, f64, [Vec<f64>; 2])| {
-        let [ours, theirs] = sides.map(median);
-        let note = format!("{ours:.0} ms; Docker: {theirs:.0} ms");
-        Measurement {
-            name,
-            value: 100.0 * ours / theirs,
-            unit: "%",
-            target: Target::Below(goal),
-            note,
-        }
-    };
     let memory = Measurement {
         name: "the client's memory during that load",
         value: bench.load_peak_mb,
@@ -325,5 +346,6 @@ pub fn commands() -> Vec<Measurement> {
         target: Target::Below(40.0),
         note: String::new(),
     };
-    bench.samples.into_iter().map(compare).chain([memory]).chain(bench.figures).collect()
+    bench.figures.push(memory);
+    bench.finish()
 }
