@@ -220,9 +220,17 @@ impl<S: Source> Run<'_, S> {
             }
             all_hidden.extend(hidden);
         }
+        if all_hidden.iter().any(|hidden| hidden.essential && hidden.error.is_some())
+            && let Some((Some(finding), _)) =
+                self.evaluate(1, |cluster, _| rules::lost_quorum(cluster)).await.pop()
+        {
+            // It is the cause of every failed read.
+            return Report { findings: vec![finding], ..report };
+        }
         let findings = merge(findings);
         let annotate = |cluster: &Cluster, i: usize| {
-            changes::annotate(cluster, findings[i].clone(), i < MAX_FINDINGS_WITH_HISTORY)
+            let finding = rules::with_silence(cluster, findings[i].clone());
+            changes::annotate(cluster, finding, i < MAX_FINDINGS_WITH_HISTORY)
         };
         for (finding, hidden) in self.evaluate(findings.len(), annotate).await {
             report.findings.push(finding);

@@ -26,6 +26,7 @@ pub struct Fake {
     /// Bodies by the start of a path.
     responses: Vec<(String, Vec<u8>)>,
     is_past: bool,
+    lacks_quorum: bool,
     is_installed: bool,
     requests: RefCell<Vec<String>>,
 }
@@ -77,6 +78,11 @@ impl Fake {
     /// Serves a state that is not live.
     pub fn past(self) -> Self {
         Fake { is_past: true, ..self }
+    }
+
+    /// Fails every request that has no [response](Self::respond).
+    pub fn without_quorum(self) -> Self {
+        Fake { lacks_quorum: true, ..self }
     }
 
     /// Serves an installed cluster instead of one of `rkube up`.
@@ -159,6 +165,7 @@ impl Source for Fake {
         }
         match self.responses.iter().find(|(start, _)| request.starts_with(start)) {
             Some((_, body)) => Ok(body.clone()),
+            None if self.lacks_quorum => Err(ReadError::Failed("no quorum".into())),
             None => {
                 self.serve(path, query).map(|v| v.to_string().into()).ok_or(ReadError::NotFound)
             }

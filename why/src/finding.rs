@@ -4,6 +4,7 @@ use crate::object::ObjectRef;
 use crate::remedy::Remedy;
 use jiff::Timestamp;
 use rkube_wire::diagnostics::ALMOST_FULL_REASON;
+use rkube_wire::silences::Subject;
 use serde::{Deserialize, Serialize};
 
 /// What replaces a quotation.
@@ -89,6 +90,12 @@ pub struct Change {
 }
 
 impl Finding {
+    /// What a silence names.
+    pub fn subject(&self) -> Subject {
+        let namespace = self.object.namespace.clone();
+        Subject { code: self.code.clone(), namespace, object: self.object.to_string() }
+    }
+
     pub fn new(
         severity: Severity,
         code: &'static str,

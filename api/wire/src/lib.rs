@@ -12,6 +12,7 @@ pub mod plan;
 pub mod rehearsal;
 pub mod requests;
 pub mod routes;
+pub mod silences;
 pub mod space;
 pub mod status;
 pub mod usage;

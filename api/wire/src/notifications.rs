@@ -51,6 +51,8 @@ pub struct Status {
     pub error: Option<String>,
     /// The findings that were sent and whose end was not, by ID.
     pub open: BTreeMap<String, Summary>,
+    /// When each of them was last sent.
+    pub sent: BTreeMap<String, jiff::Timestamp>,
     /// How many lasting findings were not sent, because too many are open.
     pub withheld: usize,
 }

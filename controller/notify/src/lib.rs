@@ -10,6 +10,7 @@
 //! - An inconclusive examination causes no message, so a failed read does not resolve a finding.
 //! - The regular heartbeat is sent only if all targets are valid, and each target of findings has accepted its last
 //!   message and has capacity for all errors.
+//! - A silenced finding is not sent, but still counts as present. An error that stays open is repeated daily.
 //! - Logs, evidence, quotations, changed fields and patches are sent only to a target with `includeLogs`.
 //!
 //! # Assumptions
@@ -22,6 +23,7 @@ mod capacity;
 mod client;
 mod deliver;
 mod message;
+mod repetition;
 mod tracker;
 
 use anyhow::{Result, bail};
@@ -33,8 +35,9 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::{Api, ObjectMeta, PostParams};
 use rkube_process::thread;
 use rkube_runtime::ListWatch;
-use rkube_why::{Options, Report, Severity, survey};
+use rkube_why::{Finding, Options, Report, Severity, survey};
 use rkube_wire::notifications::{Format, InvalidTarget, OBJECTS, Status, Target, key};
+use rkube_wire::silences::{self, Silence};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -215,16 +218,19 @@ async fn send_findings(client: &kube::Client, subscribers: Vec<Recipient<'_>>) -
         return Ok(true);
     }
     let report = examine(client).await?;
+    let (namespace, name) = silences::CONFIG_MAP;
+    let config_maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
+    let silences = Silence::all(&json!(config_maps.get_opt(name).await?));
     let mut deliveries = Vec::new();
     for subscriber in subscribers {
-        deliveries.push(notify(subscriber, &report));
+        deliveries.push(notify(subscriber, &report, &silences));
     }
     let results = join_all(deliveries).await;
     Ok(results.into_iter().all(|is_notified| is_notified))
 }
 
 /// Returns whether the target could be notified of every error.
-async fn notify(subscriber: Recipient<'_>, report: &Report) -> bool {
+async fn notify(subscriber: Recipient<'_>, report: &Report, silences: &[Silence]) -> bool {
     let Recipient { target, status, tracker } = subscriber;
     let mut findings = Vec::new();
     for finding in &report.findings {
@@ -233,7 +239,13 @@ async fn notify(subscriber: Recipient<'_>, report: &Report) -> bool {
         }
     }
     let mut changes = tracker.observe(findings.iter(), &status.open, Instant::now(), delay(target));
+    let now = Timestamp::now();
+    let is_audible = |finding: &&Finding| !repetition::is_silenced(finding, silences, now);
+    changes.begun.retain(is_audible);
     let withheld = capacity::withhold(&mut changes, &status.open);
+    let reminders =
+        findings.iter().filter(|finding| repetition::needs_reminder(finding, status, now));
+    changes.begun.extend(reminders.filter(is_audible));
     status.withheld = withheld.len();
     // Without changes, the message is a test, which shows when a failed target has recovered.
     if !changes.is_empty() || status.error.is_some() {
@@ -242,6 +254,9 @@ async fn notify(subscriber: Recipient<'_>, report: &Report) -> bool {
             None => changes.record(&mut status.open),
             Some(error) => tracing::warn!(error, "failed to deliver a notification, will retry"),
         }
+    }
+    if status.error.is_none() {
+        repetition::record(&changes, status, now);
     }
     let withholds_error = withheld.iter().any(|finding| finding.severity == Severity::Error);
     status.error.is_none() && !withholds_error

@@ -112,12 +112,19 @@ faults() {
     prints 'ops +json +10.8.0.9. +0 +Ok' k notify list
     prints 'accepted a test message' k notify test ops
     is 'Bearer a-token' "$(jq -r 'select(.path == "/json") | .token' requests | sort -u)"
+    rejects 'requires --for' k notify silence --all
+    rejects 'no finding for that object' k notify silence pod/accepted
+    k notify silence --all --for 10m
+    k run accepted --image registry.rkube.local/web:1 --command -- false
+    retry 'k why pod/accepted | grep "exit code 1" && k notify silence pod/accepted | grep "ContainerCrashed of pod/accepted"'
+    k notify silence --all --end
+    prints 'no notification is sent' k why pod/accepted
     k run broken --image registry.rkube.local/web:1 --command -- sh -c 'echo pass""word; exit 3'
     retry 'sent findings | grep "ContainerCrashed broken" && sent findings | grep "VolumeAlmostFull data"'
     is '' "$(grep password requests)"
     retry '[ $(grep -c "/alive.*GET" requests) -gt 1 ]'
     retry 'k get --raw "/rkube/v1/usage?namespace=default&labelSelector=app%3Dfiller" | jq -e ".series[0].samples[0][1] > 0"'
-    k delete pod broken --wait=false
+    k delete pod broken accepted --wait=false
     retry 'sent resolved | grep default/pod/broken'
 }
 

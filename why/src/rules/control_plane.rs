@@ -6,6 +6,7 @@ use crate::object::{ObjectRef, counted};
 use crate::{Finding, Remedy};
 use rkube_api::kinds;
 use rkube_api::object::{is_node_ready, list, name, text};
+use rkube_wire::silences::{self, Silence};
 use rkube_wire::{backups, notifications};
 use serde_json::Value;
 
@@ -28,6 +29,60 @@ fn read_members<'a>(cluster: &Cluster<'a>) -> Option<&'a [Value]> {
     Some(list(&members["items"]))
 }
 
+/// Says so if a finding causes no notification, and the user may read that.
+pub fn with_silence(cluster: &Cluster<'_>, finding: Finding) -> Finding {
+    let (within, name) = silences::CONFIG_MAP;
+    let map = cluster.quietly(|| cluster.get(kinds::CONFIG_MAP, within, name)).found();
+    let subject = finding.subject();
+    let mut silences = map.into_iter().flat_map(Silence::all);
+    let Some(silence) = silences.find(|silence| silence.covers(&subject, cluster.now())) else {
+        return finding;
+    };
+    let end = silence.until.map(|until| format!(" until {until:.0}")).unwrap_or_default();
+    finding.evidence(format!(
+        "accepted with `rkubectl notify silence`, so no notification is sent{end}"
+    ))
+}
+
+/// Needs no quorum itself.
+pub fn lost_quorum(cluster: &Cluster<'_>) -> Option<Finding> {
+    let voters = read_members(cluster)?.iter().filter(|member| member["spec"]["voter"] == true);
+    let (missing, reachable): (Vec<_>, Vec<_>) = voters.partition(|member| is_unreachable(member));
+    if missing.len() < reachable.len() {
+        return None;
+    }
+    let survivor = reachable.first()?;
+    let missing = Vec::from_iter(missing.into_iter().map(name)).join(", ");
+    let cause = format!(
+        "the control plane has no quorum, because this member cannot reach {missing}. Containers keep running, but nothing \
+         can be read or changed"
+    );
+    let recover = format!(
+        "only if they are permanently lost, run `rkubectl cluster recover {}`",
+        name(survivor)
+    );
+    let finding = Finding::error("QuorumLost", reference(survivor), cause);
+    Some(
+        finding
+            .remedy(Remedy::new("start those members, or repair the network"))
+            .remedy(Remedy::new(recover)),
+    )
+}
+
+fn is_unreachable(member: &Value) -> bool {
+    text(&member["status"]["health"]).starts_with("Unreachable")
+}
+
+fn reference(member: &Value) -> ObjectRef {
+    let api_version = "rkube.dev/v1".into();
+    ObjectRef {
+        api_version,
+        kind: "Member".into(),
+        name: name(member).into(),
+        ..Default::default()
+    }
+}
+
 fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
     let finding = |member: &Value| {
         let health = text(&member["status"]["health"]);
@@ -46,12 +101,10 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
             "ClockSkew" => "synchronize the clocks of the members",
             _ => "correct on that machine what the message names",
         };
-        let api_version = "rkube.dev/v1".into();
-        let kind = "Member".into();
-        let object =
-            ObjectRef { api_version, kind, name: name(member).into(), ..Default::default() };
         let cause = format!("this member of the control plane is unhealthy: {health}");
-        Some(Finding::error("MemberUnhealthy", object, cause).remedy(Remedy::new(action)))
+        Some(
+            Finding::error("MemberUnhealthy", reference(member), cause).remedy(Remedy::new(action)),
+        )
     };
     read_members(cluster).into_iter().flatten().filter_map(finding).collect()
 }
@@ -60,7 +113,7 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
 fn is_gone(members: Option<&[Value]>, wanted: &str) -> bool {
     let Some(members) = members else { return false };
     let member = members.iter().find(|member| name(member) == wanted);
-    member.is_none_or(|member| text(&member["status"]["health"]).starts_with("Unreachable"))
+    member.is_none_or(is_unreachable)
 }
 
 /// The ConfigMap exists if the cluster has had backups.

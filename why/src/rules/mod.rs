@@ -27,6 +27,8 @@ mod tests;
 mod webhooks;
 pub mod workload;
 
+pub use control_plane::{lost_quorum, with_silence};
+
 use crate::cluster::Cluster;
 use crate::finding::Diagnosis;
 use crate::remedy::Workload;

@@ -359,3 +359,18 @@ fn rescue_of_a_claim_stops_at_the_first_failed_step() {
     assert!(steps.len() == 6 && steps[0].contains("Retain"), "{chain}");
     assert_eq!(steps[5], "rkubectl -n ns undo statefulset/db --yes");
 }
+
+#[test]
+fn a_lost_quorum_is_the_only_finding() {
+    let survey = |healths: [&str; 3]| {
+        let member = |(name, health)| json!({"metadata": {"name": name}, "spec": {"voter": true}, "status": {"health": health}});
+        let members = Value::from_iter(["a", "b", "c"].into_iter().zip(healths).map(member));
+        let fake = Fake::new([]).respond("/apis/rkube.dev/v1/members", json!({"items": members}));
+        fake.without_quorum().survey()
+    };
+    let report = survey(["Unreachable", "Unreachable: timed out", "NoLeader"]);
+    assert_finds(&report, "QuorumLost", &["cannot reach a, b", "rkubectl cluster recover c"]);
+    assert!(report.hidden.is_empty());
+    let report = survey(["Unreachable", "NoLeader", "NoLeader"]);
+    assert!(report.findings.is_empty() && !report.is_conclusive());
+}

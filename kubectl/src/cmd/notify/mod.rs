@@ -1,11 +1,13 @@
 //! `notify`: manages the targets to which the leader sends notifications.
 
+mod silence;
+
 use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use http::Uri;
-use rkube_api::kinds::SECRET;
+use rkube_api::kinds::{Kind, SECRET};
 use rkube_cli::client::{Http, PatchType};
 use rkube_cli::context::Context;
 use rkube_cli::duration;
@@ -43,6 +45,14 @@ pub enum NotifyCommand {
         /// Name of the target; defaults to all
         name: Option<String>,
     },
+    /// Send no notification for an object's findings, or for all findings for a time
+    #[command(after_help = "Examples:
+  # Accept what `why` reports for a Deployment
+  rkubectl notify silence -n shop deployment/worker
+
+  # Stay quiet during maintenance
+  rkubectl notify silence --all --for 2h")]
+    Silence(silence::SilenceArgs),
     /// Remove a target
     #[command(after_help = "Examples:
   # Stop posting to the target phone
@@ -95,6 +105,7 @@ pub async fn run(ctx: &Context, command: NotifyCommand) -> Result<()> {
             await_test(ctx, &args.name, &target).await
         }
         NotifyCommand::List(output) => list(ctx, &output, configured).await,
+        NotifyCommand::Silence(args) => silence::run(ctx, &args).await,
         NotifyCommand::Test { name } => {
             configured.retain(|other, _| name.as_ref().is_none_or(|name| name == other));
             if configured.is_empty() {
@@ -164,11 +175,19 @@ fn target(args: &AddArgs, cluster: String) -> Result<Target> {
 
 async fn store(http: &Http, name: &str, target: Option<&Target>) -> Result<()> {
     let data = json!({key(name): target.map(|target| STANDARD.encode(json!(target).to_string()))});
-    let secret = SECRET.typed(json!({"metadata": {"name": OBJECTS.1}, "data": data}));
-    match http.patch(&SECRET.path(OBJECTS.0, OBJECTS.1), PatchType::Merge, &secret).await {
-        Err(error) if error.is_not_found() => {
-            http.post(&SECRET.collection(OBJECTS.0), &secret).await
-        }
+    merge_data(http, SECRET, OBJECTS, data).await
+}
+
+/// Changes keys of a Secret or a ConfigMap, which is created if it does not exist.
+async fn merge_data(
+    http: &Http,
+    kind: Kind,
+    (namespace, name): (&str, &str),
+    data: Value,
+) -> Result<()> {
+    let object = kind.typed(json!({"metadata": {"name": name}, "data": data}));
+    match http.patch(&kind.path(namespace, name), PatchType::Merge, &object).await {
+        Err(error) if error.is_not_found() => http.post(&kind.collection(namespace), &object).await,
         result => result,
     }
     .map(drop)
