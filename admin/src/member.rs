@@ -149,7 +149,7 @@ fn warnings(members: &[Member]) -> Vec<String> {
         warnings.push(format!(
             "No quorum: {} of {} voting members are reachable, {} are needed; missing: {}. This is the view of one \
              member, which may be isolated, so also run this command on the others. Only if they are permanently \
-             lost: rkube member recover",
+             lost: `rkubectl cluster recover`, or `rkube member recover` on this machine",
             voters.len() - unreachable.len(),
             voters.len(),
             voters.len() / 2 + 1,

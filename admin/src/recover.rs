@@ -190,17 +190,16 @@ fn next_steps(config: &ApiServerConfig, survey: &LogEnd, identity: Identity) -> 
     let others: Vec<&str> =
         survey.members.iter().filter(|m| m.id != own).map(|m| &*m.info.name).collect();
     let mut text = format!(
-        "{} is now cluster {} with one member.\nStart it: rkube server --data-dir {} (and the flags \
-         that it had)\n",
+        "{} is now cluster {} with one member.\nStart it as before, with `systemctl start rkube` \
+         or `rkube server`.\n",
         config.data_dir.display(),
-        HexId(identity.cluster_id),
-        config.data_dir.display()
+        HexId(identity.cluster_id)
     );
     if !others.is_empty() {
         text.push_str(&format!(
             "The others ({}) stop once they reach this one; until then they may serve clients as if \
-             nothing had happened. Stop them, remove their data directories, and let them join: \
-             rkube server --join URL --token TOKEN\n",
+             nothing had happened. `rkubectl cluster add` joins them again, with their \
+             volumes.\n",
             others.join(", ")
         ));
     }

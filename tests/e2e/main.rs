@@ -117,6 +117,7 @@ const SHARDS: &[Shard] = &[
             ("failover", Standalone(failover::TESTS)),
             ("operators", Standalone(operators::TESTS)),
             ("site_restore", Standalone(site_restore::TESTS)),
+            ("lost_quorum", Standalone(administration::lost_quorum::TESTS)),
         ],
     },
     Shard {

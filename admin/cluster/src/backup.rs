@@ -1,6 +1,7 @@
 //! `cluster backup`. Every member gets the settings, so that backups continue when one of them fails or is removed.
 
 use super::access::{Access, PASSPHRASE};
+use super::backups;
 use super::machine::{Machine, unchanged};
 use super::objects::Member;
 use super::passphrase::KnownPassphrase;
@@ -19,16 +20,20 @@ pub const VOLUMES_FLAG: &str = "--backup-volumes";
 pub struct BackupArgs {
     /// https://HOST/BUCKET/PREFIX for S3-compatible storage, with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION
     /// from this shell; or a directory that all machines have mounted
-    location: String,
+    #[arg(required_unless_present = "now")]
+    location: Option<String>,
     /// File on this computer whose first line is the passphrase; created if it does not exist
-    #[arg(long, value_name = "FILE")]
-    passphrase_file: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "now")]
+    passphrase_file: Option<PathBuf>,
     /// Schedule in CronJob syntax, in UTC; defaults to twice a day
     #[arg(long, value_name = "CRON")]
     schedule: Option<String>,
     /// Replace the cluster's passphrase; its earlier backups are then no longer listed, and need the earlier passphrase
     #[arg(long)]
     change_passphrase: bool,
+    /// Back up everything to the present location, and change no setting
+    #[arg(long, conflicts_with_all = ["location", "passphrase_file", "schedule", "change_passphrase"])]
+    now: bool,
 }
 
 /// What a member needs to create backups.
@@ -39,7 +44,12 @@ pub struct Setup {
 }
 
 pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> {
-    let access = Access::from_environment(&args.location)?;
+    let Some((location, passphrase_file)) =
+        args.location.as_ref().zip(args.passphrase_file.as_ref())
+    else {
+        return backups::create_now(ctx, login).await;
+    };
+    let access = Access::from_environment(location)?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     let mut flags = vec![VOLUMES_FLAG.to_owned()];
     if let Some(schedule) = &args.schedule {
@@ -59,8 +69,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
             member.run(&setup.install_command(&["--dry-run"])).await?;
         }
         let known = KnownPassphrase::read(&site, &members).await?;
-        setup.access.passphrase =
-            known.choose(ctx, &args.passphrase_file, args.change_passphrase)?;
+        setup.access.passphrase = known.choose(ctx, passphrase_file, args.change_passphrase)?;
         for member in &members {
             setup.test(member).await?;
         }

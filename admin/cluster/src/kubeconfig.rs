@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The default name of a rehearsal's entries.
 const REHEARSAL: &str = "rehearsal";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub struct KubeconfigArgs {

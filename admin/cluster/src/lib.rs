@@ -1,10 +1,11 @@
 //! `rkubectl cluster`: installs, extends, upgrades and restores a cluster over the system's `ssh`.
 //!
-//! These commands never use the API directly: they run `rkube` and `rkubectl` on the machines, so they also work through
+//! These commands change nothing through the API directly: they run `rkube` and `rkubectl` on the machines, so they also work through
 //! a jump host. Each derives its remaining steps from what it finds, so it can be repeated after an interruption.
 
 mod access;
 mod backup;
+mod backups;
 mod encryption;
 mod facts;
 mod flags;
@@ -15,11 +16,13 @@ mod network;
 mod objects;
 mod package;
 mod passphrase;
+mod recover;
 mod remove;
 mod restore;
 mod site;
 mod ssh;
 mod upgrade;
+mod workloads;
 
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
@@ -54,11 +57,19 @@ pub enum ClusterCommand {
   # Install and test WireGuard; after a failure, the nodes keep their transport
   rkubectl cluster encrypt")]
     Encrypt,
-    /// Enable scheduled backups of the cluster's objects and volumes
+    /// Enable scheduled backups of the cluster's objects and volumes, or create them now
     #[command(after_help = "Examples:
   # Back up to a bucket, with the AWS_* credentials of this shell
-  rkubectl cluster backup https://s3.example.com/bucket/site --passphrase-file passphrase")]
+  rkubectl cluster backup https://s3.example.com/bucket/site --passphrase-file passphrase
+
+  # Back up the volumes, the objects and the images now
+  rkubectl cluster backup --now")]
     Backup(backup::BackupArgs),
+    /// List the backups of the cluster's objects and volumes
+    #[command(after_help = "Examples:
+  # Show what a restore can use
+  rkubectl cluster backups")]
+    Backups,
     /// Install rkube on new machines, and restore a cluster's objects, volumes and images from its backups
     #[command(after_help = "Examples:
   # Recover a site from a bucket, with the AWS_* credentials of this shell
@@ -67,6 +78,11 @@ pub enum ClusterCommand {
   # Test the backups on a spare machine, while the site runs
   rkubectl cluster restore https://s3.example.com/bucket/site x --passphrase-file passphrase --rehearse")]
     Restore(restore::RestoreArgs),
+    /// Continue on one member after a majority of the members is permanently lost
+    #[command(after_help = "Examples:
+  # Make c the only member, remove the others, and bring their volumes back
+  rkubectl cluster recover c")]
+    Recover(recover::RecoverArgs),
     /// Add a cluster to your kubeconfig, or renew its administrator's certificate there
     #[command(after_help = "Examples:
   # Get access to the cluster of which a is a member
@@ -90,7 +106,9 @@ pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {
         ClusterCommand::Upgrade(args) => upgrade::run(ctx, login, &args).await,
         ClusterCommand::Encrypt => encryption::run(ctx, login).await,
         ClusterCommand::Backup(args) => backup::run(ctx, login, &args).await,
+        ClusterCommand::Backups => backups::list(ctx, login).await,
         ClusterCommand::Restore(args) => restore::run(ctx, login, &args).await,
+        ClusterCommand::Recover(args) => recover::run(ctx, login, &args).await,
         ClusterCommand::Kubeconfig(args) => kubeconfig::run(ctx, login, &args).await,
     }
 }

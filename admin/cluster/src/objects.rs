@@ -60,6 +60,10 @@ impl Member {
         self.status.role == "leader"
     }
 
+    pub fn is_reachable(&self) -> bool {
+        !self.status.health.starts_with("Unreachable")
+    }
+
     pub fn is_healthy(&self) -> bool {
         self.status.health == "Ok"
     }

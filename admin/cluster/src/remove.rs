@@ -8,7 +8,7 @@ use super::facts::PACKAGE_DIR;
 use super::kubeconfig::update_members;
 use super::machine::{Machine, unchanged};
 use super::objects::{ClaimRef, Member, Phase, Volume};
-use super::site::Site;
+use super::site::{POLL_INTERVAL, Site};
 use super::ssh::Login;
 use super::{access, backup};
 use rkube_api::claims::LOCAL_NODE;
@@ -33,7 +33,6 @@ const DRAIN: [&str; 6] = [
 
 /// How long a volume's new primary may take to open the data after a move.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub struct RemoveArgs {
@@ -242,9 +241,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
     if let Some(machine) = &machine {
         uninstall(machine).await?;
     }
-    entry.run(&["rkubectl", "delete", "node", "--ignore-not-found", name]).await?;
-    site.forget_backups_of(name).await?;
-    site.record_destination(name, None).await?;
+    site.forget(name).await?;
     update_members(ctx, &site).await?;
     ctx.io.line(format!("{name} is removed."));
     Ok(())

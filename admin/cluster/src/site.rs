@@ -5,7 +5,7 @@ use super::objects::{DataObject, List, Member};
 use super::ssh::Login;
 use base64::Engine;
 use rkube_api::kinds::{self, CONFIG_MAP, Kind, NODE};
-use rkube_api::object::{condition, is_node_ready, list, name, text};
+use rkube_api::object::{condition, fields, is_node_ready, list, name, text};
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::kubeconfig::authority;
@@ -20,8 +20,10 @@ use std::time::{Duration, Instant};
 
 /// In a kubeconfig's cluster: the SSH destinations of the `members`, and the `endpoint` that the user has chosen.
 pub const EXTENSION: &str = "rkube.dev/ssh.v1";
+const MEMBERS: &str = "/apis/rkube.dev/v1/members";
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Site {
     /// The member on which commands run.
@@ -45,46 +47,90 @@ pub fn from_base64(text: &str) -> Option<Vec<u8>> {
         .ok()
 }
 
+/// The cluster of the current context, as the kubeconfig describes it.
+pub struct KnownCluster {
+    authority: String,
+    /// The SSH destination of each member, by its name.
+    pub members: BTreeMap<String, String>,
+}
+
+impl KnownCluster {
+    pub async fn of_context(ctx: &Context) -> Result<Self> {
+        let cluster = ctx.kubeconfig().await?.choose(&ctx.flags)?.cluster;
+        let members = fields(&extension(&cluster)["members"]);
+        Ok(KnownCluster {
+            authority: String::from_utf8_lossy(&authority(&cluster)?).into_owned(),
+            members: members
+                .map(|(name, destination)| (name.clone(), text(destination).into()))
+                .collect(),
+        })
+    }
+
+    /// An unknown name is its own destination.
+    pub fn destination<'a>(&'a self, name: &'a str) -> &'a str {
+        self.members.get(name).map_or(name, String::as_str)
+    }
+
+    /// Connects to a machine, and checks that it belongs to this cluster.
+    pub async fn connect(&self, login: &Login, destination: &str) -> Result<Machine> {
+        let machine = Machine::connect(login, destination).await?;
+        if !is_same_cluster(&machine.facts.authority, &self.authority) {
+            return Err(machine.ssh.error("its cluster has another CA than your kubeconfig"));
+        }
+        Ok(machine)
+    }
+}
+
 impl Site {
     /// Connects to a member of the current context's cluster, other than the one named `except` unless no other is known.
     pub async fn open(ctx: &Context, login: &Login, except: &str) -> Result<Self> {
-        let cluster = ctx.kubeconfig().await?.choose(&ctx.flags)?.cluster;
-        let expected_authority = String::from_utf8_lossy(&authority(&cluster)?).into_owned();
-        let members =
-            Vec::from_iter(extension(&cluster)["members"].as_object().into_iter().flatten());
+        let known = KnownCluster::of_context(ctx).await?;
         let mut errors = Vec::new();
-        for (name, destination) in &members {
-            if *name == except && members.len() > 1 {
+        for (name, destination) in &known.members {
+            if name == except && known.members.len() > 1 {
                 continue;
             }
-            match Site::open_at(login, text(destination), &expected_authority).await {
+            match async { Site::of(known.connect(login, destination).await?).await }.await {
                 Err(error @ Error::Exit(_)) => return Err(error),
                 Err(error) => errors.push(error),
                 site => return site,
             }
         }
         errors.push(Error::msg(
-            "no member of this context's cluster is known and responds; name one with `rkubectl cluster kubeconfig MACHINE`",
+            "no member of this context's cluster is known and responds; name one with `rkubectl cluster kubeconfig MACHINE`. \
+             After the loss of a majority, run `rkubectl cluster recover MACHINE`",
         ));
         Err(Error::Many(errors))
     }
 
-    async fn open_at(login: &Login, destination: &str, expected_authority: &str) -> Result<Self> {
-        let entry = Machine::connect(login, destination).await?;
-        if !is_same_cluster(&entry.facts.authority, expected_authority) {
-            return Err(entry.ssh.error("its cluster has another CA than your kubeconfig"));
-        }
-        Site::of(entry).await
+    pub async fn of(entry: Machine) -> Result<Self> {
+        let mut site = Site::unread(entry)?;
+        site.refresh().await?;
+        Ok(site)
     }
 
-    pub async fn of(entry: Machine) -> Result<Self> {
+    /// It has no members and no nodes until they are read.
+    pub fn unread(entry: Machine) -> Result<Self> {
         if entry.role() != Some(Role::Server) {
             return Err(entry.ssh.error("it is not a member of a control plane"));
         }
-        let mut site =
-            Site { entry, members: Vec::new(), nodes: Vec::new(), destinations: BTreeMap::new() };
-        site.refresh().await?;
-        Ok(site)
+        Ok(Site { entry, members: Vec::new(), nodes: Vec::new(), destinations: BTreeMap::new() })
+    }
+
+    /// Reads only the members, which needs no quorum, as soon as the entry has started.
+    pub async fn wait_for_members(&mut self) -> Result<()> {
+        let started = Instant::now();
+        loop {
+            match self.items(MEMBERS).await {
+                Err(_) if started.elapsed() < START_TIMEOUT => {
+                    tokio::time::sleep(POLL_INTERVAL).await
+                }
+                members => {
+                    self.members = members?;
+                    return Ok(());
+                }
+            }
+        }
     }
 
     async fn items<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
@@ -102,21 +148,24 @@ impl Site {
 
     /// The volumes of all namespaces, which their nodes measure for this call.
     pub async fn volume_rows(&self) -> Result<Vec<Row>> {
-        self.list_volumes(&[]).await
+        self.list_volumes(&["--all-namespaces"]).await
+    }
+
+    pub async fn volume_rows_in(&self, namespace: &str) -> Result<Vec<Row>> {
+        self.list_volumes(&["--namespace", namespace]).await
     }
 
     pub async fn unclaimed_backups(&self) -> Result<Vec<Unclaimed>> {
-        self.list_volumes(&["--unclaimed"]).await
+        self.list_volumes(&["--all-namespaces", "--unclaimed"]).await
     }
 
     async fn list_volumes<T: DeserializeOwned>(&self, flags: &[&str]) -> Result<Vec<T>> {
-        let command =
-            [&["rkubectl", "volume", "list", "--all-namespaces", "--output=json"], flags].concat();
+        let command = [&["rkubectl", "volume", "list", "--output=json"], flags].concat();
         self.entry.parse(&self.entry.run(&command).await?)
     }
 
     pub async fn refresh(&mut self) -> Result<()> {
-        self.members = self.items("/apis/rkube.dev/v1/members").await?;
+        self.members = self.items(MEMBERS).await?;
         self.nodes = self.list(NODE).await?;
         self.destinations = self.data_of(CONFIG_MAP, backups::MACHINES).await?;
         Ok(())
@@ -149,7 +198,14 @@ impl Site {
         Ok(statuses.into_keys().filter(|name| self.member(name).is_some()).collect())
     }
 
-    pub async fn forget_backups_of(&self, member: &str) -> Result<()> {
+    /// Deletes the node of a machine that is no member, and the cluster's records of it.
+    pub async fn forget(&mut self, name: &str) -> Result<()> {
+        self.entry.run(&["rkubectl", "delete", "node", "--ignore-not-found", name]).await?;
+        self.forget_backups_of(name).await?;
+        self.record_destination(name, None).await
+    }
+
+    async fn forget_backups_of(&self, member: &str) -> Result<()> {
         let (namespace, name) = backups::CONFIG_MAP;
         let statuses = self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?;
         if !statuses.contains_key(member) {

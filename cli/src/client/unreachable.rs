@@ -42,10 +42,9 @@ impl Http {
             Some(Cause::TimedOut) => format!(
                 "dial tcp {host}: i/o timeout\nTried {tried}: is the address right and the machine reachable?"
             ),
-            None => format!(
-                "{}\nTried {tried}. Check the port, or start the cluster with `rkube up`.",
-                chain(error)
-            ),
+            None => {
+                format!("{}\nTried {tried}: is the machine running and reachable?", chain(error))
+            }
         };
         Error::Unreachable(format!("Unable to connect to the server: {text}"))
     }

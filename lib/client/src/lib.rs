@@ -187,13 +187,15 @@ impl Endpoints {
     /// Sends a request to the first reachable member. A write that may have arrived is not retried.
     ///
     /// # Errors
-    /// The error of the last member that was tried.
+    /// The error of the last member that was tried, unless an earlier one has said why it rejects the request.
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let mut remaining = self.shared.state.lock().list.len();
+        let mut rejection = None;
         loop {
             remaining = remaining.saturating_sub(1);
             let (url, client) = self.current(Lane::of(&request))?;
             let copy = if remaining > 0 { copy_of(&request) } else { None };
+            let method = request.method().clone();
             match client.send(request).await {
                 Ok(response) => {
                     let mut state = self.shared.state.lock();
@@ -204,15 +206,17 @@ impl Endpoints {
                         return Ok(response);
                     }
                     state.fail_over(&url);
+                    rejection = Some(response);
                     request = copy;
                 }
                 Err(error) => {
                     self.shared.state.lock().fail_over(&url);
                     tracing::info!(url, error = chain(&error), "failed to reach API server");
-                    match copy.filter(|copy| may_repeat(copy.method(), &error)) {
-                        Some(copy) => request = copy,
-                        None => return Err(error),
+                    if !may_repeat(&method, &error) {
+                        return Err(error);
                     }
+                    let Some(copy) = copy else { return rejection.ok_or(error) };
+                    request = copy;
                 }
             }
         }
@@ -553,6 +557,25 @@ mod tests {
         };
         assert_eq!(send(&["https://full", "https://b"]).await, (201, 201, 3));
         assert_eq!(send(&["https://full"]).await, (503, 503, 2), "there is no other member");
+    }
+
+    #[tokio::test]
+    async fn a_rejection_explains_more_than_a_later_member_that_is_down() {
+        let make = |url: &str| {
+            let is_up = url == "https://survivor";
+            let send = move |_: Request<Body>| async move {
+                let rejection = Response::builder().status(503).header(NO_LEADER_HEADER, "true");
+                let response = rejection.body(Body::empty()).unwrap();
+                if is_up { Ok(response) } else { Err(std::io::Error::other("connection lost")) }
+            };
+            Ok(kube::Client::new(tower::service_fn(send), "default"))
+        };
+        let urls = ["https://survivor", "https://lost"].map(String::from);
+        let send = async |method| {
+            Endpoints::with_factory(&urls, make).unwrap().send(request(method)).await
+        };
+        assert_eq!(send(Method::GET).await.unwrap().status(), 503);
+        assert!(send(Method::POST).await.is_err(), "the write may have arrived");
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 
 pub mod cleanup;
 pub mod host_changes;
+pub mod lost_quorum;
 pub mod operations;
 pub mod operators;
 pub mod site_restore;

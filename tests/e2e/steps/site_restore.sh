@@ -227,7 +227,11 @@ recovers() {
     k delete pvc cache
     prints 'the volume shop/data, from backup' restore b=10.8.0.98 c=10.8.0.99
     is new "$(in_shop 'cat /data/text')"
-    volume backup -n shop data
+    prints 'The objects and the images are in .*-manual.backup' k cluster backup --now
+    is 1 "$(grep -c 'persistentvolumeclaim/data backed up' printed)"
+    reports 'persistentvolumeclaim/notes backed up'
+    prints "$(grep -o 'rkube-[^/]*-manual.backup' printed)" k cluster backups
+    reports '^shop +data '
     is 2 "$(ls store/bucket/site/images | wc -l)"
     rejects 'foreign has the backups of another cluster' k cluster backup "$PWD/foreign" --passphrase-file passphrase
     is 1 "$(ls foreign | wc -l)"

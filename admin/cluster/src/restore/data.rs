@@ -2,7 +2,7 @@
 
 use super::report::Report;
 use crate::access::Access;
-use crate::site::Site;
+use crate::site::{POLL_INTERVAL, Site};
 use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
 use rkube_cli::error::Result;
@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 /// How long the nodes may take to report what they have of each volume.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether the nodes have all images.
 pub async fn restore_images(site: &Site, access: &Access, report: &mut Report) -> Result<bool> {
@@ -82,7 +81,7 @@ fn is_settled(row: &Row) -> bool {
 }
 
 /// The rows once all are settled, or as they are after the timeout.
-async fn settled_rows(site: &Site) -> Result<Vec<Row>> {
+pub async fn settled_rows(site: &Site) -> Result<Vec<Row>> {
     let start = Instant::now();
     loop {
         let rows = site.volume_rows().await?;

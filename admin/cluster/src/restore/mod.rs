@@ -6,9 +6,9 @@
 //!
 //! A repeated command recognizes its machines by their [`RestoreRecord`]. It never replaces data that is present.
 
-mod data;
+pub mod data;
 mod machines;
-mod report;
+pub mod report;
 mod selection;
 mod settings;
 

@@ -1,4 +1,4 @@
-//! What a restore ends with: what it has restored, and what it has not.
+//! What a restore or a recovery ends with: what it has restored, and what it has not.
 
 use super::settings;
 use rkube_cli::context::Context;
@@ -6,6 +6,7 @@ use rkube_cli::error::{Error, Result};
 use rkube_wire::backups::Omission;
 use rkube_wire::machine::{RestoreRecord, SettingRules};
 
+#[derive(Default)]
 pub struct Report {
     restored: Vec<String>,
     /// What applications need, and do not have.
