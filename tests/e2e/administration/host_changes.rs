@@ -19,7 +19,7 @@ pub const REPAIRS: MachinesTests = MachinesTests {
 
 pub const REPORTS: MachinesTests = MachinesTests {
     start,
-    tests: &[("the_cause_is_named_after_changes_of_a_host", |machines| {
+    tests: &[("the_cause_is_named_after_changes_of_a_host (make soak NAME=waits)", |machines| {
         apply_all(machines, REPORTED)
     })],
 };
