@@ -11,6 +11,7 @@ mod convert;
 mod copier;
 mod coverage;
 mod deleted;
+mod demand;
 mod generation;
 mod inventory;
 mod janitor;

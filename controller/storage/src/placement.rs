@@ -1,7 +1,9 @@
 //! Which nodes can take volumes, together with the pods that use them.
 //!
-//! These checks spare the user a move after which the pods cannot start. They do not consider free CPU or memory.
+//! These checks spare the user a move after which the pods cannot start. Requests and anti-affinity only rank the nodes.
 
+use crate::cluster::Cluster;
+use crate::demand::Demand;
 use crate::inventory::{Inventory, NotLocal, claims_of};
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
@@ -22,7 +24,11 @@ const MAX_OBSTACLES: usize = 3;
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Rank {
     has_tied_volume: bool,
+    can_run_pods: bool,
     has_volume_of_group: bool,
+    unwanted_neighbors: Reverse<usize>,
+    /// A StatefulSet may not have created the pods of its other claims yet.
+    claims_of_other_replicas: Reverse<usize>,
     free_bytes: u64,
 }
 
@@ -92,20 +98,36 @@ fn is_fixed_elsewhere(inventory: &Inventory, claim: &PersistentVolumeClaim, node
     !follows_pod && !is_accessible
 }
 
-/// A node for a claim: that of the volumes that belong with it, or else the one with the most free space.
-pub fn choose_node<'a>(
+/// The name of a StatefulSet's claim without the number of its replica.
+fn without_ordinal(claim: &str) -> Option<&str> {
+    let (stem, ordinal) = claim.rsplit_once('-')?;
+    ordinal.parse::<u32>().is_ok().then_some(stem)
+}
+
+/// The node with the best [`Rank`] that can take a claim.
+pub async fn choose_node<'a>(
+    cluster: &Cluster,
     inventory: &'a Inventory,
     claim: &PersistentVolumeClaim,
     except: Option<&str>,
 ) -> Result<&'a str> {
     let tied = inventory.tied(&claim.name_any());
     let group = claim.labels().get(VOLUME_GROUP);
+    let demand = Demand::read(cluster, inventory, &tied).await?;
+    let stems = BTreeSet::from_iter(tied.iter().filter_map(|name| without_ordinal(name)));
+    let is_of_replica =
+        |claim: &str| without_ordinal(claim).is_some_and(|stem| stems.contains(stem));
     let rank = |name: &str, node: &Node| {
         let volumes_there = || inventory.locals().filter(|local| local.node() == name);
         Rank {
             has_tied_volume: volumes_there().any(|local| tied.contains(local.name())),
+            can_run_pods: demand.fits(node) && !demand.has_forbidden_neighbor(node),
             has_volume_of_group: group.is_some()
                 && volumes_there().any(|local| local.claim.labels().get(VOLUME_GROUP) == group),
+            unwanted_neighbors: Reverse(demand.unwanted_neighbors(node)),
+            claims_of_other_replicas: Reverse(
+                volumes_there().filter(|local| is_of_replica(local.name())).count(),
+            ),
             free_bytes: free_bytes(node),
         }
     };

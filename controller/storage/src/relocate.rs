@@ -28,7 +28,10 @@ pub async fn relocate(
         replicated.standby().filter(|node| placement::obstacle(inventory, &tied, node).is_none());
     let to = match to.as_deref().or(suitable_standby) {
         Some(node) => node,
-        None => placement::choose_node(inventory, requested.claim, Some(requested.node()))?,
+        None => {
+            placement::choose_node(cluster, inventory, requested.claim, Some(requested.node()))
+                .await?
+        }
     };
     // The name may be borrowed from the roles, which the move changes.
     let to = &to.to_owned();

@@ -87,7 +87,7 @@ pub async fn replace(
     let node = match &selection.node {
         Some(node) => node,
         None if inventory.has_node(origin) => origin,
-        None => placement::choose_node(inventory, requested.claim, None)?,
+        None => placement::choose_node(cluster, inventory, requested.claim, None).await?,
     };
     for item in &items {
         item.check_no_diverged_data(cluster, inventory, node).await?;
@@ -205,7 +205,9 @@ async fn provision(
         }
         let node = match common_node {
             Some(node) => node,
-            None => *common_node.insert(placement::choose_node(inventory, claim, None)?),
+            None => {
+                *common_node.insert(placement::choose_node(cluster, inventory, claim, None).await?)
+            }
         };
         cluster.progress("creating the volume").await?;
         // The scheduler may have selected a node meanwhile.

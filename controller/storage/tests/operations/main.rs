@@ -6,6 +6,7 @@ mod deletion;
 mod disk;
 mod faults;
 mod nodes;
+mod placement;
 mod publication;
 mod random;
 mod replication;

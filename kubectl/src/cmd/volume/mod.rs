@@ -109,7 +109,7 @@ pub enum VolumeCommand {
     Move {
         #[command(flatten)]
         claim: Claim,
-        /// Name of the node; defaults to the standby, or the suitable one with the most free space
+        /// Name of the node; defaults to the standby, or the one that best suits the pods and has the most free space
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
