@@ -25,6 +25,7 @@ mod fetch;
 pub mod flags;
 pub mod images;
 pub mod io;
+pub mod kept_files;
 pub mod kubeconfig;
 pub mod kustomize;
 pub mod logs;

@@ -118,6 +118,7 @@ const SHARDS: &[Shard] = &[
             ("operators", Standalone(operators::TESTS)),
             ("site_restore", Standalone(site_restore::TESTS)),
             ("lost_quorum", Standalone(administration::lost_quorum::TESTS)),
+            ("reboots", Standalone(administration::reboots::TESTS)),
         ],
     },
     Shard {

@@ -29,6 +29,7 @@ const OTHER_NAMES: &[&str] = &[
     "local.rkube.io/standby",
     "network.compose.rkube.dev/*",
     "rkube.dev/build",
+    "rkube.dev/leaving",
     "rkube.dev/loopback-ports",
     "rkube.dev/user",
     "rkube.dev/volume-group",

@@ -1,7 +1,7 @@
 //! `cluster encrypt`, and the preparation and the test of WireGuard for machines that join.
 
 use super::machine::{Machine, collect_results, unchanged};
-use super::site::Site;
+use super::site::{Site, show_context};
 use super::ssh::Login;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
@@ -29,7 +29,7 @@ fn ready_nodes(site: &Site) -> Result<Vec<Node>> {
 }
 
 pub async fn run(ctx: &Context, login: &Login) -> Result<()> {
-    super::show_context(ctx).await?;
+    show_context(ctx).await?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     if let Some(problem) = site.names().into_iter().find_map(|name| site.problem(name)) {
         return Err(unchanged(Error::msg(format!(

@@ -16,6 +16,7 @@ mod network;
 mod objects;
 mod package;
 mod passphrase;
+mod reboot;
 mod recover;
 mod remove;
 mod restore;
@@ -52,6 +53,11 @@ pub enum ClusterCommand {
   # Upgrade to the packages in a directory
   rkubectl cluster upgrade --package target/package")]
     Upgrade(upgrade::UpgradeArgs),
+    /// Reboot one machine at a time, after moving the pods that can move
+    #[command(after_help = "Examples:
+  # Install the updates of all machines
+  rkubectl cluster reboot --run 'apt-get update; apt-get -y upgrade'")]
+    Reboot(reboot::RebootArgs),
     /// Encrypt the pods' traffic between nodes with public addresses, as a new cluster does
     #[command(after_help = "Examples:
   # Install and test WireGuard; after a failure, the nodes keep their transport
@@ -90,13 +96,6 @@ pub enum ClusterCommand {
     Kubeconfig(kubeconfig::KubeconfigArgs),
 }
 
-/// Names the cluster that a command is about to change.
-async fn show_context(ctx: &Context) -> Result<()> {
-    let context = ctx.kubeconfig().await?.choose(&ctx.flags)?.context;
-    ctx.io.note(format!("Using the cluster of the context {context}."));
-    Ok(())
-}
-
 pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {
     let login = &ssh::Login::new(&ctx.io);
     match command {
@@ -104,6 +103,7 @@ pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {
         ClusterCommand::Add(args) => join::add(ctx, login, &args).await,
         ClusterCommand::Remove(args) => remove::run(ctx, login, &args).await,
         ClusterCommand::Upgrade(args) => upgrade::run(ctx, login, &args).await,
+        ClusterCommand::Reboot(args) => reboot::run(ctx, login, &args).await,
         ClusterCommand::Encrypt => encryption::run(ctx, login).await,
         ClusterCommand::Backup(args) => backup::run(ctx, login, &args).await,
         ClusterCommand::Backups => backups::list(ctx, login).await,

@@ -9,7 +9,7 @@ use super::machine::{Machine, unchanged};
 use super::objects::Member;
 use super::restore::data::{restore_images, settled_rows};
 use super::restore::report::Report;
-use super::site::{KnownCluster, Site};
+use super::site::{KnownCluster, Site, show_context};
 use super::ssh::Login;
 use super::workloads;
 use rkube_api::kinds::NAMESPACE;
@@ -41,7 +41,7 @@ struct Recovery {
 }
 
 pub async fn run(ctx: &Context, login: &Login, args: &RecoverArgs) -> Result<()> {
-    super::show_context(ctx).await?;
+    show_context(ctx).await?;
     let recovery = check(ctx, login, &args.machine).await.map_err(unchanged)?;
     for effect in effects(&recovery) {
         ctx.io.line(effect);

@@ -8,7 +8,7 @@ use super::facts::PACKAGE_DIR;
 use super::kubeconfig::update_members;
 use super::machine::{Machine, unchanged};
 use super::objects::{ClaimRef, Member, Phase, Volume};
-use super::site::{POLL_INTERVAL, Site};
+use super::site::{POLL_INTERVAL, Site, show_context};
 use super::ssh::Login;
 use super::{access, backup};
 use rkube_api::claims::LOCAL_NODE;
@@ -216,7 +216,7 @@ struct Removal {
 
 pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> {
     let name = &args.name;
-    super::show_context(ctx).await?;
+    show_context(ctx).await?;
     let mut site = Site::open(ctx, login, name).await.map_err(unchanged)?;
     let Removal { machine, effects } = check(login, &site, args).await.map_err(unchanged)?;
     for effect in &effects {

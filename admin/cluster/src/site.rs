@@ -47,6 +47,13 @@ pub fn from_base64(text: &str) -> Option<Vec<u8>> {
         .ok()
 }
 
+/// Names the cluster that a command is about to change.
+pub async fn show_context(ctx: &Context) -> Result<()> {
+    let context = ctx.kubeconfig().await?.choose(&ctx.flags)?.context;
+    ctx.io.note(format!("Using the cluster of the context {context}."));
+    Ok(())
+}
+
 /// The cluster of the current context, as the kubeconfig describes it.
 pub struct KnownCluster {
     authority: String,
@@ -172,7 +179,7 @@ impl Site {
     }
 
     /// The `data` of a ConfigMap or a Secret, which is empty if the object does not exist.
-    async fn data_of(
+    pub async fn data_of(
         &self,
         kind: Kind,
         (namespace, name): (&str, &str),
@@ -239,6 +246,17 @@ impl Site {
         self.members.iter().map(Member::name).chain(self.nodes.iter().map(name)).collect()
     }
 
+    /// The followers, the leader and then the agents, so that the leader changes once.
+    pub fn names_in_order_of_restart(&self) -> Vec<&str> {
+        let mut names = Vec::from_iter(self.names());
+        names.sort_by_key(|name| {
+            let is_agent = self.member(name).is_none();
+            let is_leader = self.member(name).is_some_and(Member::is_leader);
+            (is_agent, is_leader)
+        });
+        names
+    }
+
     pub fn ready_nodes(&self) -> Vec<&str> {
         self.nodes.iter().filter(|node| is_node_ready(node)).map(name).collect()
     }
@@ -270,17 +288,26 @@ impl Site {
         name: &str,
         destination: Option<&str>,
     ) -> Result<()> {
-        let (namespace, config_map) = backups::MACHINES;
+        self.set_data(backups::MACHINES, name, destination).await?;
+        self.refresh().await
+    }
+
+    /// Sets a key of a ConfigMap, or with `None` deletes it.
+    pub async fn set_data(
+        &self,
+        (namespace, config_map): (&str, &str),
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<()> {
         let rkubectl = |arguments: &[&str]| {
             self.entry.command(&[&["rkubectl", "--namespace", namespace], arguments].concat())
         };
-        let change = json!({"data": {name: destination}}).to_string();
+        let change = json!({"data": {key: value}}).to_string();
         let create = rkubectl(&["create", "configmap", config_map]);
         let patch =
             rkubectl(&["patch", "configmap", config_map, "--type=merge", "--patch", &change]);
         // The creation fails if the ConfigMap exists. After any other failure, the patch fails too.
-        self.entry.ssh.run(&format!("{create} 2>/dev/null || true; {patch}")).await?;
-        self.refresh().await
+        self.entry.ssh.run(&format!("{create} 2>/dev/null || true; {patch}")).await.map(drop)
     }
 
     /// The version that a machine runs, as members report it.
@@ -320,6 +347,10 @@ impl Site {
             return Some(format!("node {name} is not ready: {message}"));
         }
         None
+    }
+
+    pub fn first_problem(&self) -> Option<String> {
+        self.names().into_iter().find_map(|name| self.problem(name))
     }
 
     /// Waits until `find_problem` finds none. After the timeout, the last problem is the error.

@@ -2,9 +2,8 @@
 
 use super::facts;
 use super::machine::{Machine, collect_results, unchanged};
-use super::objects::Member;
 use super::package::{self, Packages, Staged};
-use super::site::Site;
+use super::site::{Site, show_context};
 use super::ssh::Login;
 use futures::future::join_all;
 use rkube_cli::context::Context;
@@ -19,17 +18,13 @@ pub struct UpgradeArgs {
     force: bool,
 }
 
-fn first_problem(site: &Site) -> Option<String> {
-    site.names().into_iter().find_map(|name| site.problem(name))
-}
-
 /// The numbers of a version, without its commit, which has no order.
 fn release(version: &str) -> Vec<u32> {
     version.split(['.', '+', '-']).take(3).filter_map(|number| number.parse().ok()).collect()
 }
 
 pub async fn run(ctx: &Context, login: &Login, args: &UpgradeArgs) -> Result<()> {
-    super::show_context(ctx).await?;
+    show_context(ctx).await?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     let machines = connect(login, &site).await.map_err(unchanged)?;
     let result = upgrade_all(&mut site, &machines, args).await;
@@ -62,7 +57,7 @@ async fn upgrade(site: &mut Site, machine: &Machine, package: &Staged) -> Result
     machine.ssh.progress("restarting");
     machine.ssh.run(&format!("{} upgrade", package.program())).await?;
     let problem = |site: &Site| {
-        if let Some(problem) = first_problem(site) {
+        if let Some(problem) = site.first_problem() {
             return Some(problem);
         }
         let is_upgraded = runs_version_of(site, machine, package);
@@ -71,18 +66,11 @@ async fn upgrade(site: &mut Site, machine: &Machine, package: &Staged) -> Result
     site.wait(problem).await
 }
 
-/// Returns the followers, the leader and then the agents, so that the leader changes once.
 async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
-    if let Some(problem) = first_problem(site) {
+    if let Some(problem) = site.first_problem() {
         return Err(Error::msg(format!("{problem}; an upgrade needs a healthy cluster")));
     }
-    let mut names = Vec::from_iter(site.names());
-    names.sort_by_key(|name| {
-        let is_agent = site.member(name).is_none();
-        let is_leader = site.member(name).is_some_and(Member::is_leader);
-        (is_agent, is_leader)
-    });
-    site.connect(login, &names).await
+    site.connect(login, &site.names_in_order_of_restart()).await
 }
 
 /// Lets the new version check the machine and its settings.

@@ -2,12 +2,12 @@
 
 use super::volume;
 use jiff::Timestamp;
-use rkube_api::extensions::kept;
-use rkube_api::object::{controller, fields, is_finished, list, text};
+use rkube_api::object::{controller, is_finished, list, text};
 use rkube_cli::change::{ChangeFlags, DryRun};
 use rkube_cli::client::PatchType;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
+use rkube_cli::kept_files::may_have_kept_files;
 use rkube_cli::resource::{self, Info, ObjectQuery, SelectFlags};
 use rkube_cli::simulation::Simulation;
 use serde_json::{Value, json};
@@ -121,28 +121,6 @@ fn is_skipped(args: &DrainArgs, pod: &Value, now: Timestamp) -> bool {
     let ending = text(&pod["metadata"]["deletionTimestamp"]).parse::<Timestamp>();
     let skips = args.skip_wait_for_delete_timeout;
     skips > 0 && ending.is_ok_and(|since| now.as_second() - since.as_second() > skips)
-}
-
-/// Whether a pod has a [kept] container whose own files may differ from its image's.
-///
-/// The node's statistics cannot rule that out. They omit stopped containers, are some seconds old, and count the mount
-/// points that the runtime creates like a small file.
-fn may_have_kept_files(pod: &Value) -> bool {
-    let is_kept =
-        fields(&pod["metadata"]["annotations"]).any(|(key, _)| key.starts_with(kept::PREFIX));
-    let may_have_written = |container: &Value| {
-        let mut statuses = list(&pod["status"]["containerStatuses"]).iter();
-        let status = statuses.find(|status| status["name"] == container["name"]);
-        let is_stopped =
-            kept::Control::of(pod, text(&container["name"])).is_some_and(|control| control.stopped);
-        let has_no_run = status.is_some_and(|status| {
-            status["containerID"].is_null() && status["lastState"]["terminated"].is_null()
-        });
-        let is_only_created = is_stopped && has_no_run;
-        let is_read_only = container["securityContext"]["readOnlyRootFilesystem"] == true;
-        !is_only_created && !is_read_only
-    };
-    is_kept && list(&pod["spec"]["containers"]).iter().any(may_have_written)
 }
 
 fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
@@ -406,6 +384,7 @@ mod tests {
     use super::*;
     use clap::{Args, FromArgMatches};
     use rkube_api::extensions::compose::PROJECT;
+    use rkube_api::extensions::kept;
 
     /// The errors and the warnings for the pod of a Compose service, with a merge patch.
     fn messages(flags: &[&str], patch: Value) -> [String; 2] {

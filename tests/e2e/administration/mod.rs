@@ -6,4 +6,5 @@ pub mod host_changes;
 pub mod lost_quorum;
 pub mod operations;
 pub mod operators;
+pub mod reboots;
 pub mod site_restore;

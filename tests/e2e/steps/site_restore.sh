@@ -176,6 +176,7 @@ rehearses() {
     cp "$part" intact
     printf X | dd of="$part" bs=1 seek=1000 conv=notrunc
     rejects 'the image .*shop-db.*part-[0-9a-f]+ is damaged' restore x=10.8.0.120 --rehearse
+    reports '^  deployment/db in shop: 0 of 1 pods are ready'
     cp intact "$part"
     files_in_location >before
     rejects 'the volume default/cache: the claim has no backup' restore x=10.8.0.120 --rehearse

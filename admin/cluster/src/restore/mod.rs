@@ -21,6 +21,7 @@ use super::package::Staged;
 use super::passphrase;
 use super::site::Site;
 use super::ssh::Login;
+use super::workloads;
 use report::Report;
 use rkube_api::object::{list, name};
 use rkube_api::release::{self, Release};
@@ -74,6 +75,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &RestoreArgs) -> Result<()>
     let (mut site, record) = restore.start_cluster().await?;
     let mut report = Report::new(&record, &site.entry.facts.setting_rules, args.cluster.flags());
     restore.fill_cluster(&mut site, &record, &mut report).await.map_err(incomplete)?;
+    workloads::report_unready(&site, &mut report).await.map_err(incomplete)?;
     report.finish(ctx)
 }
 

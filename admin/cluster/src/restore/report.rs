@@ -39,6 +39,10 @@ impl Report {
         self.failures.push(Omission::new(what, why));
     }
 
+    pub fn has_failures(&self) -> bool {
+        !self.failures.is_empty()
+    }
+
     pub fn omitted(&mut self, what: String, why: impl Into<String>) {
         self.omissions.push(Omission::new(what, why));
     }
