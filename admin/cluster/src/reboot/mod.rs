@@ -10,8 +10,8 @@ use super::workloads::{self, READY_TIMEOUT};
 use fates::{Fate, Placement, is_protected};
 use jiff::Timestamp;
 use progress::{Before, Progress};
-use rkube_api::kinds::CONFIG_MAP;
-use rkube_api::object::{name, namespace};
+use rkube_api::kinds::{CONFIG_MAP, POD};
+use rkube_api::object::{is_finished, list, name, namespace, text};
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result};
 use rkube_cli::values::random_hex;
@@ -76,6 +76,9 @@ pub async fn run(ctx: &Context, login: &Login, args: &RebootArgs) -> Result<()> 
 
 impl<'a> Reboot<'a> {
     async fn check(ctx: &'a Context, login: &'a Login, args: &'a RebootArgs) -> Result<Self> {
+        if args.run.as_ref().is_some_and(|command| command.contains('\n')) {
+            return Err(Error::msg("--run takes one line; separate commands with `;`"));
+        }
         let site = Site::open(ctx, login, "").await?;
         if let Some(problem) = site.first_problem() {
             return Err(Error::msg(format!("{problem}; a reboot needs a healthy cluster")));
@@ -161,6 +164,7 @@ impl<'a> Reboot<'a> {
         let before = self.progress.pending.entry(name.into()).or_default();
         let was_cordoned = before.was_cordoned;
         let has_rebooted = before.boot_id.as_ref().is_some_and(|former| *former != boot_id);
+        let mut former_containers = BTreeSet::new();
         if !has_rebooted {
             before.boot_id = Some(boot_id.clone());
             if has_node {
@@ -172,9 +176,11 @@ impl<'a> Reboot<'a> {
             }
             self.progress.store(&self.site).await?;
             self.change_silence(SILENCE_TIME).await?;
+            former_containers = running_containers(&self.site, name).await?;
             restart(machine, &boot_id).await?;
         }
         self.wait_until_healthy(machine).await?;
+        wait_for_end_of(&self.site, name, &former_containers).await?;
         if has_node && !was_cordoned {
             self.site.entry.run(&["rkubectl", "uncordon", name]).await?;
         }
@@ -282,6 +288,29 @@ async fn restart(machine: &Machine, former_boot_id: &str) -> Result<()> {
         }
     }
     Err(ssh.error("it has not returned from its reboot"))
+}
+
+/// The IDs of the containers that a node reports as running.
+async fn running_containers(site: &Site, node: &str) -> Result<BTreeSet<String>> {
+    let pods: Vec<Value> = site.list(POD).await?;
+    let on_node = pods.iter().filter(|pod| pod["spec"]["nodeName"] == node && !is_finished(pod));
+    let statuses = on_node.flat_map(|pod| list(&pod["status"]["containerStatuses"]));
+    let running = statuses.filter(|status| status["state"]["running"].is_object());
+    Ok(running.map(|status| text(&status["containerID"]).to_owned()).collect())
+}
+
+/// Until a node has reported the end of its containers, their workloads appear to be ready.
+async fn wait_for_end_of(site: &Site, node: &str, containers: &BTreeSet<String>) -> Result<()> {
+    let started = Instant::now();
+    while !running_containers(site, node).await?.is_disjoint(containers) {
+        if started.elapsed() >= READY_TIMEOUT {
+            return Err(Error::msg(format!(
+                "node {node} still reports containers from before its reboot"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 fn volume_name(row: &Row) -> String {
