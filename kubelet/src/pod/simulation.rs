@@ -477,6 +477,23 @@ fn volumes_are_released_before_the_pod_is_deleted() {
     assert_eq!(keys(&state, 1), ["clean", "finalize"]);
 }
 
+#[test]
+fn arrival_of_an_image_ends_its_back_off() {
+    let mut state = one_container();
+    let error =
+        ImageError { reason: "ErrImagePull", message: String::new(), image: "web:1".into() };
+    state.on_image_error("app", &error, at(0));
+    let pulls = |state: &State| keys(state, 1).iter().any(|key| key == "pull/app");
+    assert!(state.awaits_image());
+    state.on_image_arrival(|image| image == "other:1", at(1));
+    assert!(!pulls(&state));
+    state.on_image_arrival(|image| image == "web:1", at(1));
+    assert!(pulls(&state));
+    // An arrival during an attempt must count for the next one.
+    state.in_flight.insert("pull/app".into());
+    assert!(!state.awaits_image());
+}
+
 // --- whole lifecycles ---
 
 /// A pod with an init container, a sidecar and two main containers, under outcomes drawn from `dice`.

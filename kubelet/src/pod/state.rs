@@ -624,6 +624,24 @@ impl State {
         self.images.insert(name.to_owned(), failed);
     }
 
+    /// Whether an image is unavailable, and no attempt to get one is under way.
+    pub fn awaits_image(&self) -> bool {
+        let has_failure =
+            self.images.values().any(|image| matches!(image, ImageState::Failed { .. }));
+        has_failure && !self.in_flight.iter().any(|action| action.starts_with("pull/"))
+    }
+
+    /// Ends the back-off of the images that may have arrived on the node.
+    pub fn on_image_arrival(&mut self, may_have_arrived: impl Fn(&str) -> bool, now: Timestamp) {
+        for state in self.images.values_mut() {
+            if let ImageState::Failed { image, due, .. } = state
+                && may_have_arrived(image)
+            {
+                *due = now;
+            }
+        }
+    }
+
     /// Records that a container could not be created or started.
     pub fn on_start_error(&mut self, name: &str, reason: &str, message: &str, now: Timestamp) {
         let error = next_error(self.start_errors.get(name), reason, message, now);

@@ -141,6 +141,7 @@ pub fn spawn(context: Arc<Context>, init: WorkerInit, ended: mpsc::Sender<Worker
     let mut worker = Worker {
         allocation_changes: context.allocations.watch(),
         pressures: context.pressures.subscribe(),
+        image_arrivals: context.images.sharing.arrivals.subscribe(),
         pending_since: state.sandbox.is_none().then(std::time::Instant::now),
         context,
         node,
@@ -211,6 +212,7 @@ struct Worker {
     /// Signals when another pod releases resources.
     allocation_changes: watch::Receiver<()>,
     pressures: watch::Receiver<BTreeMap<Pressure, String>>,
+    image_arrivals: watch::Receiver<()>,
     /// The senders of [`PodEvent::Shutdown`].
     ended: Option<oneshot::Sender<()>>,
     reported: Option<oneshot::Sender<()>>,
@@ -252,6 +254,11 @@ impl Worker {
             },
             Ok(()) = self.allocation_changes.changed(), if pending => {}
             Ok(()) = self.pressures.changed(), if is_held => {}
+            Ok(()) = self.image_arrivals.changed(), if self.state.awaits_image() => {
+                let namespace = self.state.pod.namespace();
+                let is_shared = |image: &str| self.context.images.sharing.is_listed(namespace.as_deref(), image);
+                self.state.on_image_arrival(is_shared, Timestamp::now());
+            }
             () = tokio::time::sleep(recheck) => {}
         }
     }

@@ -21,7 +21,7 @@ use rkube_cri::{CriError, Map, Runtime, Store};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{RwLock, Semaphore};
+use tokio::sync::{RwLock, Semaphore, watch};
 use tokio::time::Instant;
 
 /// The prefix of the label with which containerd links a configuration to its unpacked layers.
@@ -85,6 +85,8 @@ pub struct Sharing {
     /// By digest or by name.
     locks: KeyedLocks,
     downloads: Semaphore,
+    /// Signals each new copy.
+    pub arrivals: watch::Sender<()>,
     /// Read-locked during an import, whose new tags must not be reset to the catalog's before their digests are read.
     pub imports: RwLock<()>,
 }
@@ -108,6 +110,7 @@ impl Sharing {
             node,
             locks: KeyedLocks::default(),
             downloads,
+            arrivals: watch::Sender::new(()),
             imports: RwLock::default(),
         }
     }
@@ -119,6 +122,11 @@ impl Sharing {
             return Ok(None);
         }
         self.find_latest(namespace, image).await
+    }
+
+    /// Whether the watched catalogs have a pod's image.
+    pub fn is_listed(&self, namespace: Option<&str>, image: &str) -> bool {
+        self.catalog.watched().is_some_and(|known| known.find(namespace, image).is_some())
     }
 
     /// Looks up an image in the latest catalogs. The watch may not have delivered a build that has just finished.
@@ -145,7 +153,9 @@ impl Sharing {
 
     /// Makes an image of this node available to others.
     pub async fn offer(&self, target: &Descriptor) -> Result<()> {
-        Ok(self.store.put_image(&copy_name(&target.digest), target, Map::new()).await?)
+        self.store.put_image(&copy_name(&target.digest), target, Map::new()).await?;
+        self.arrivals.send_replace(());
+        Ok(())
     }
 
     /// The catalog entry for a copy on this node.
