@@ -92,6 +92,7 @@ pub async fn list(ctx: &Context, login: &Login) -> Result<()> {
     ctx.io.line("The objects and the images, each backup with its time in UTC and its cluster:");
     listing.lines().for_each(|backup| ctx.io.line(backup));
     ctx.io.line("\nThe volumes; `rkubectl volume backups` lists all backups of one:");
-    let entry = &site.entry;
-    entry.ssh.show(&entry.command(&["rkubectl", "volume", "list", "--all-namespaces"])).await
+    let table = site.entry.run(&["rkubectl", "volume", "list", "--all-namespaces"]).await?;
+    table.lines().for_each(|row| ctx.io.line(row));
+    Ok(())
 }
