@@ -226,6 +226,8 @@ pub struct Model {
     pub containers: BTreeMap<Service, Container>,
     /// What was last written into the volume.
     pub data: Option<u32>,
+    /// Whether `down -v` has deleted the volume, and its service has not been deployed since.
+    pub may_lack_volume: bool,
     /// Whether `up` has reported the site as published since its container last started.
     pub is_published: bool,
 }
@@ -300,6 +302,10 @@ impl Model {
         self.containers.extend(new.map(|container| (service, container)));
         if service == Service::Db && verb == Verb::DownWithVolumes {
             self.data = None;
+            self.may_lack_volume = true;
+        }
+        if service == Service::Db && matches!(verb, Verb::Up | Verb::Recreate) {
+            self.may_lack_volume = false;
         }
         if service == Service::Web {
             self.may_answer.extend(self.containers.get(&service).map(|web| web.release));

@@ -194,6 +194,13 @@ impl<'a> User<'a> {
         let releases = releases.clone();
         let output = self
             .despite_faults(|| self.projects[index].compose(&format!("rollback {number} --yes")));
+        // Unlike `up`, a rollback does not replace a deleted volume with an empty one.
+        let misses_volume =
+            output.stderr.contains("PersistentVolumeClaim data, which no longer exists");
+        if misses_volume && self.models[index].may_lack_volume {
+            assert_eq!(output.code, 1, "{output:?}");
+            return;
+        }
         assert_eq!(output.code, 0, "{output:?}");
         self.models[index].deploy(releases);
         self.observe(index, &output);
