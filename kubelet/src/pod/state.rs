@@ -628,7 +628,7 @@ impl State {
     pub fn awaits_image(&self) -> bool {
         let has_failure =
             self.images.values().any(|image| matches!(image, ImageState::Failed { .. }));
-        has_failure && !self.in_flight.iter().any(|action| action.starts_with("pull/"))
+        has_failure && !self.busy("pull/")
     }
 
     /// Ends the back-off of the images that may have arrived on the node.
