@@ -111,7 +111,7 @@ impl<'a> Reboot<'a> {
         let is_cordoned =
             |name: &str| site.node(name).is_some_and(|node| node["spec"]["unschedulable"] == true);
         for &name in &names {
-            let before = Before { was_cordoned: is_cordoned(name), boot_id: None };
+            let before = Before { was_cordoned: is_cordoned(name), ..Before::default() };
             progress.pending.entry(name.into()).or_insert(before);
         }
         // The machine at which an earlier command has stopped is still cordoned, and so cannot take the others' pods.
@@ -164,9 +164,7 @@ impl<'a> Reboot<'a> {
         let before = self.progress.pending.entry(name.into()).or_default();
         let was_cordoned = before.was_cordoned;
         let has_rebooted = before.boot_id.as_ref().is_some_and(|former| *former != boot_id);
-        let mut former_containers = BTreeSet::new();
         if !has_rebooted {
-            before.boot_id = Some(boot_id.clone());
             if has_node {
                 evacuate(&self.site, name).await?;
             }
@@ -174,13 +172,15 @@ impl<'a> Reboot<'a> {
                 self.change_silence(SILENCE_TIME).await?;
                 machine.ssh.show(&words(["sh", "-ec", command])).await?;
             }
+            let containers = running_containers(&self.site, name).await?;
+            let before = Before { was_cordoned, boot_id: Some(boot_id.clone()), containers };
+            self.progress.pending.insert(name.into(), before);
             self.progress.store(&self.site).await?;
             self.change_silence(SILENCE_TIME).await?;
-            former_containers = running_containers(&self.site, name).await?;
             restart(machine, &boot_id).await?;
         }
         self.wait_until_healthy(machine).await?;
-        wait_for_end_of(&self.site, name, &former_containers).await?;
+        wait_for_end_of(&self.site, name, &self.progress.pending[name].containers).await?;
         if has_node && !was_cordoned {
             self.site.entry.run(&["rkubectl", "uncordon", name]).await?;
         }

@@ -30,6 +30,9 @@ pub struct Before {
     pub was_cordoned: bool,
     /// Recorded once the user's command has succeeded, just before the reboot.
     pub boot_id: Option<String>,
+    /// The IDs of the containers that ran at that moment.
+    #[serde(default)]
+    pub containers: BTreeSet<String>,
 }
 
 impl Progress {
