@@ -1,14 +1,12 @@
 //! What a rule returns: the state of an object, and the faults behind it.
 
 use crate::object::ObjectRef;
+use crate::quotation::Quotation;
 use crate::remedy::Remedy;
 use jiff::Timestamp;
 use rkube_wire::diagnostics::ALMOST_FULL_REASON;
 use rkube_wire::silences::Subject;
 use serde::{Deserialize, Serialize};
-
-/// What replaces a quotation.
-const OMITTED: &str = "[omitted]";
 
 /// How serious a finding is. The worst sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,7 +37,7 @@ pub struct Finding {
     /// The parts of the cause and of the remedies that repeat a command line, a query or a program's output. They may
     /// contain secrets.
     #[serde(skip)]
-    pub quotations: Vec<String>,
+    pub quotations: Vec<Quotation>,
     pub evidence: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Log>,
@@ -140,10 +138,13 @@ impl Finding {
     }
 
     /// Marks a text as one of the [`Finding::quotations`].
-    pub fn quoting(mut self, text: impl Into<String>) -> Self {
-        let text = text.into();
-        if !text.is_empty() {
-            self.quotations.push(text);
+    pub fn quoting(self, text: impl Into<String>) -> Self {
+        self.with_quotation(Quotation::new(text.into()))
+    }
+
+    fn with_quotation(mut self, quotation: Quotation) -> Self {
+        if !quotation.text.is_empty() {
+            self.quotations.push(quotation);
         }
         self
     }
@@ -151,18 +152,18 @@ impl Finding {
     /// Marks the causes in an error message of rkube, which may end with a program's output. Its first clause is rkube's.
     pub fn quoting_causes_in(self, message: &str) -> Self {
         let (_, causes) = message.split_once(": ").unwrap_or_default();
-        self.quoting(causes)
+        self.with_quotation(Quotation::of_causes(causes))
     }
 
     /// Replaces the quotations.
     pub fn without_quotations(mut self) -> Self {
         let mut quotations = std::mem::take(&mut self.quotations);
         // One may be a part of another.
-        quotations.sort_by_key(|quotation| std::cmp::Reverse(quotation.len()));
+        quotations.sort_by_key(|quotation| std::cmp::Reverse(quotation.text.len()));
         let actions = self.remedies.iter_mut().map(|remedy| &mut remedy.action);
         for text in [&mut self.cause, &mut self.part].into_iter().chain(actions) {
             for quotation in &quotations {
-                *text = text.replace(quotation, OMITTED);
+                *text = text.replace(&quotation.text, &quotation.replacement);
             }
         }
         self
@@ -204,9 +205,18 @@ impl Finding {
         (self.code == "VolumeFull").then_some(ALMOST_FULL_REASON)
     }
 
-    /// The code of a finding that this one continues, so that the end of the former resolves nothing.
-    pub fn continues(&self) -> Option<&'static str> {
-        (self.code == "VolumeDiverged").then_some("VolumeFailedOver")
+    /// The codes and the objects of the findings that this one continues, so that their end resolves nothing.
+    pub fn continues(&self) -> Vec<(&'static str, ObjectRef)> {
+        let own = |code| (code, self.object.clone());
+        match self.code.as_str() {
+            "VolumeDiverged" => vec![own("VolumeFailedOver")],
+            "BackupFailed" => vec![own("BackupOverdue")],
+            "BackupsStopped" => vec![own("BackupFailed"), own("BackupOverdue")],
+            "NodeUnreachable" | "NodeNotReady" => {
+                vec![("MemberUnhealthy", ObjectRef::member(&self.object.name))]
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// The remedies, followed by the undo of the likely cause.

@@ -14,6 +14,7 @@ mod fake;
 pub mod finding;
 pub mod nearest;
 pub mod object;
+pub mod quotation;
 pub mod remedy;
 pub mod render;
 pub mod report;

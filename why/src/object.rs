@@ -29,6 +29,16 @@ impl ObjectRef {
         }
     }
 
+    /// Refers to a member of the control plane. A member's node has the same name.
+    pub fn member(name: &str) -> Self {
+        ObjectRef {
+            namespace: String::new(),
+            api_version: "rkube.dev/v1".into(),
+            kind: "Member".into(),
+            name: name.into(),
+        }
+    }
+
     /// The type as commands accept it. Only a kind that may be a custom resource has its group.
     pub fn type_name(&self) -> String {
         let kind = self.kind.to_lowercase();

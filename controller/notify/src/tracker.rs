@@ -26,9 +26,13 @@ fn id_at(object: &ObjectRef, place: &str) -> String {
 
 pub fn summary(finding: &Finding) -> Summary {
     let Finding { object, code, cause, .. } = finding;
+    let cause = shortened(cause, MAX_SUMMARY_BYTES);
+    Summary { code: code.clone(), object: summary_name(object), cause }
+}
+
+fn summary_name(object: &ObjectRef) -> String {
     let name = format!("{}/{object}", object.namespace);
-    let short = |text: &str| shortened(text, MAX_SUMMARY_BYTES);
-    Summary { code: code.clone(), object: short(name.trim_start_matches('/')), cause: short(cause) }
+    shortened(name.trim_start_matches('/'), MAX_SUMMARY_BYTES)
 }
 
 /// The content of one message.
@@ -114,23 +118,29 @@ impl Tracker {
 }
 
 /// The open findings that an error of their object may hide: an unreachable node reports no disk pressure, and a full
-/// volume is not almost full. Different parts of an object are independent. A warning hides only the finding that
-/// it continues.
+/// volume is not almost full. Different parts of an object are independent. Any finding also hides those that it
+/// continues, which may belong to another object.
 fn masked_by<'a>(
     finding: &Finding,
     open: &'a BTreeMap<String, Summary>,
 ) -> impl Iterator<Item = &'a String> {
-    let object = summary(finding).object;
+    let object = summary_name(&finding.object);
+    let earlier_stages = finding.continues();
     open.iter().filter_map(move |(id, sent)| {
+        let is_earlier_stage = earlier_stages
+            .iter()
+            .any(|(code, object)| sent.code == *code && sent.object == summary_name(object));
+        if is_earlier_stage {
+            return Some(id);
+        }
         if sent.object != object {
             return None;
         }
-        let is_earlier_stage = finding.continues() == Some(&sent.code);
         // The ID of a finding without a part is derived from its code.
         let sent_has_no_part = *id == id_at(&finding.object, &sent.code);
         let overlaps = finding.part.is_empty() || sent_has_no_part;
         let is_hidden_by_error = finding.severity == Severity::Error && overlaps;
-        (is_earlier_stage || is_hidden_by_error).then_some(id)
+        is_hidden_by_error.then_some(id)
     })
 }
 
@@ -184,7 +194,15 @@ mod tests {
         let error = |code, part| Finding::error(code, on("a"), "").part(part);
         let almost_full = || Finding::warning("VolumeAlmostFull", on("a"), "");
         let warning = |code| Finding::warning(code, on("a"), "");
+        let member = |name| Finding::error("MemberUnhealthy", ObjectRef::member(name), "");
+        let node = |code, name| Finding::error(code, ObjectRef::new(kinds::NODE, "", name), "");
         let cases = [
+            (member("b"), node("NodeUnreachable", "b"), [0, 0, 2]),
+            (member("b"), node("NodeNotReady", "b").part("Ready"), [0, 0, 2]),
+            (member("b"), node("NodeUnreachable", "c"), [0, 1, 1]),
+            (member("b"), node("NodePressure", "b"), [0, 1, 1]),
+            (warning("BackupOverdue"), warning("BackupFailed"), [0, 0, 2]),
+            (warning("BackupFailed").part("b"), warning("BackupsStopped"), [0, 0, 2]),
             (warning("VolumeFailedOver"), warning("VolumeDiverged"), [0, 0, 2]),
             (almost_full(), error("VolumeFull", "app"), [0, 0, 2]),
             (error("NodePressure", "DiskPressure"), error("NodeUnreachable", ""), [0, 0, 2]),

@@ -1,9 +1,11 @@
 //! The members, their backups and the notifications. These findings belong to the namespace kube-system.
 
-use super::storage::backup::MAX_DELAY;
+use super::purpose::needs_protection;
+use super::storage::backup::{MAX_DELAY, is_long_overdue};
 use crate::cluster::Cluster;
 use crate::object::{ObjectRef, counted};
 use crate::{Finding, Remedy};
+use jiff::Timestamp;
 use rkube_api::kinds;
 use rkube_api::object::{is_node_ready, list, name, text};
 use rkube_wire::silences::{self, Silence};
@@ -17,6 +19,7 @@ pub fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
         cluster.quietly(|| cluster.get(kinds::CONFIG_MAP, within, name)).found()
     };
     let mut all = members(cluster);
+    all.extend(two_members(cluster));
     all.extend(read(backups::CONFIG_MAP).into_iter().flat_map(|map| backups(cluster, map)));
     all.extend(read(notifications::OBJECTS).into_iter().flat_map(deliveries));
     all
@@ -46,7 +49,7 @@ pub fn with_silence(cluster: &Cluster<'_>, finding: Finding) -> Finding {
 
 /// Needs no quorum itself.
 pub fn lost_quorum(cluster: &Cluster<'_>) -> Option<Finding> {
-    let voters = read_members(cluster)?.iter().filter(|member| member["spec"]["voter"] == true);
+    let voters = read_members(cluster)?.iter().filter(is_voter);
     let (missing, reachable): (Vec<_>, Vec<_>) = voters.partition(|member| is_unreachable(member));
     if missing.len() < reachable.len() {
         return None;
@@ -61,7 +64,7 @@ pub fn lost_quorum(cluster: &Cluster<'_>) -> Option<Finding> {
         "only if they are permanently lost, run `rkubectl cluster recover {}`",
         name(survivor)
     );
-    let finding = Finding::error("QuorumLost", reference(survivor), cause);
+    let finding = Finding::error("QuorumLost", ObjectRef::member(name(survivor)), cause);
     Some(
         finding
             .remedy(Remedy::new("start those members, or repair the network"))
@@ -73,14 +76,25 @@ fn is_unreachable(member: &Value) -> bool {
     text(&member["status"]["health"]).starts_with("Unreachable")
 }
 
-fn reference(member: &Value) -> ObjectRef {
-    let api_version = "rkube.dev/v1".into();
-    ObjectRef {
-        api_version,
-        kind: "Member".into(),
-        name: name(member).into(),
-        ..Default::default()
+fn is_voter(member: &&Value) -> bool {
+    member["spec"]["voter"] == true
+}
+
+/// The finding belongs to no member, so that its silence outlasts the replacement of one.
+fn two_members(cluster: &Cluster<'_>) -> Option<Finding> {
+    let voters = Vec::from_iter(read_members(cluster)?.iter().filter(is_voter).map(name));
+    let [first, second] = voters[..] else { return None };
+    if !needs_protection(cluster) {
+        return None;
     }
+    let object = ObjectRef::new(kinds::NAMESPACE, "", NAMESPACE);
+    let cause = format!(
+        "the control plane has two members, {first} and {second}, so the loss of either stops all changes"
+    );
+    let add = Remedy::new("add a third member").run("", "cluster add MACHINE", &[]);
+    let accept =
+        Remedy::new("accept the risk").run("", "notify silence {}", &[&object.to_string()]);
+    Some(Finding::warning("TwoMembers", object, cause).remedy(add).remedy(accept))
 }
 
 fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
@@ -103,7 +117,8 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
         };
         let cause = format!("this member of the control plane is unhealthy: {health}");
         Some(
-            Finding::error("MemberUnhealthy", reference(member), cause).remedy(Remedy::new(action)),
+            Finding::error("MemberUnhealthy", ObjectRef::member(name(member)), cause)
+                .remedy(Remedy::new(action)),
         )
     };
     read_members(cluster).into_iter().flatten().filter_map(finding).collect()
@@ -117,9 +132,11 @@ fn is_gone(members: Option<&[Value]>, wanted: &str) -> bool {
 }
 
 /// The ConfigMap exists if the cluster has had backups.
-fn stopped(map: &Value, statuses: &[(&String, backups::Status)]) -> Finding {
+fn stopped(cluster: &Cluster<'_>, map: &Value, statuses: &[(&String, backups::Status)]) -> Finding {
     let cause = "no member backs up the cluster's objects any more";
-    let mut finding = Finding::warning("BackupsStopped", map, cause);
+    let last_due = statuses.iter().map(|(_, status)| status.due).max();
+    let has_lasted = last_due.is_some_and(|due| is_long_overdue(cluster, due));
+    let mut finding = Finding::error("BackupsStopped", map, cause).warning_if(!has_lasted);
     for (member, _) in statuses {
         finding =
             finding.evidence(format!("member {member} did, and is unreachable or was removed"));
@@ -139,31 +156,37 @@ fn backups(cluster: &Cluster<'_>, map: &Value) -> Vec<Finding> {
         .filter_map(|(member, json)| Some((member, serde_json::from_str(text(json)).ok()?)))
         .partition(|(member, _)| is_gone(members, member));
     if present.is_empty() {
-        return vec![stopped(map, &gone)];
+        return vec![stopped(cluster, map, &gone)];
     }
-    let (late, current): (Vec<_>, Vec<_>) = present
-        .into_iter()
-        .partition(|(_, status)| cluster.now().duration_since(status.due) > MAX_DELAY);
-    let overdue = if current.is_empty() { late } else { Vec::new() };
-    let overdue = overdue.iter().map(|(member, status)| {
-        let cause = format!(
-            "member {member} has not backed up the cluster, which was due at {:.0}",
-            status.due
-        );
-        let elsewhere = Remedy::new("enable backups on another member");
-        Finding::warning("BackupOverdue", map, cause)
-            .part(*member)
-            .since(Some(status.due))
-            .remedy(Remedy::new("start that member"))
-            .remedy(elsewhere.run("", "cluster backup LOCATION --passphrase-file FILE", &[]))
-    });
-    let failed = current.iter().filter_map(|(member, status)| {
-        let cause =
-            format!("member {member} failed to back up the cluster: {}", status.failure.as_ref()?);
-        let remedy = Remedy::new("correct what the message names; it tries again every minute");
-        Some(Finding::warning("BackupFailed", map, cause).part(*member).remedy(remedy))
-    });
-    overdue.chain(failed).collect()
+    let is_late = |status: &backups::Status| cluster.now().duration_since(status.due) > MAX_DELAY;
+    let are_all_late = present.iter().all(|(_, status)| is_late(status));
+    // A member whose attempts fail keeps the time at which the first of them was due.
+    let has_lasted = present.iter().all(|(_, status)| is_long_overdue(cluster, status.due));
+    let mut findings = Vec::new();
+    for (member, status) in &present {
+        let finding = match &status.failure {
+            Some(failure) => failed_backup(map, member, failure),
+            None if are_all_late => overdue_backup(map, member, status.due),
+            None => continue,
+        };
+        findings.push(finding.part(*member).warning_if(!has_lasted));
+    }
+    findings
+}
+
+fn failed_backup(map: &Value, member: &str, failure: &str) -> Finding {
+    let cause = format!("member {member} failed to back up the cluster: {failure}");
+    let remedy = Remedy::new("correct what the message names; it tries again every minute");
+    Finding::error("BackupFailed", map, cause).remedy(remedy)
+}
+
+fn overdue_backup(map: &Value, member: &str, due: Timestamp) -> Finding {
+    let cause = format!("member {member} has not backed up the cluster, which was due at {due:.0}");
+    let elsewhere = Remedy::new("enable backups on another member");
+    Finding::error("BackupOverdue", map, cause)
+        .since(Some(due))
+        .remedy(Remedy::new("start that member"))
+        .remedy(elsewhere.run("", "cluster backup LOCATION --passphrase-file FILE", &[]))
 }
 
 fn deliveries(map: &Value) -> Vec<Finding> {

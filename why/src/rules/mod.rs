@@ -16,6 +16,7 @@ mod namespace;
 mod network;
 mod node;
 pub mod pods;
+mod purpose;
 mod quota;
 pub mod releases;
 mod replicas;

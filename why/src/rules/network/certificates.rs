@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, Read};
 use crate::object::{duration_text, shown};
 use crate::remedy::command;
+use crate::rules::purpose::is_known_rehearsal;
 use crate::{Diagnosis, Finding, Remedy};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
@@ -33,6 +34,12 @@ pub fn examine(cluster: &Cluster<'_>, object: &Value, diagnosis: &mut Diagnosis)
     let automatic = acme::automatic(object);
     let now = cluster.now();
     for (name, status) in &automatic {
+        let is_disabled =
+            status.problem.as_ref().is_some_and(|problem| problem.cause == Cause::NotEnabled);
+        if is_disabled && is_known_rehearsal(cluster) {
+            diagnosis.details.push("a rehearsal orders no certificates".into());
+            continue;
+        }
         diagnosis.details.extend((!name.is_empty()).then(|| describe(name, status)));
         diagnosis.in_progress |= status.expires.is_none() && status.problem.is_none();
         let finding = status.problem.as_ref().map(|problem| failure(object, status, problem, now));

@@ -2,6 +2,7 @@
 
 mod node_labels;
 mod obstacle;
+mod volume_move;
 
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
@@ -124,6 +125,9 @@ fn rejected<'a>(
     if let Some(first) = findings.first_mut().filter(|first| first.object == workload.reference) {
         let others = verdict.groups.iter().filter(|group| *group != best);
         first.evidence.extend(others.map(group_text));
+        if let Some(remedy) = volume_move::remedy(cluster, pod, &verdict) {
+            first.remedies.insert(0, remedy);
+        }
     }
     findings
 }

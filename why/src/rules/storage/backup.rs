@@ -2,14 +2,35 @@
 
 use crate::cluster::Cluster;
 use crate::object::duration_text;
+use crate::rules::purpose::is_known_rehearsal;
 use crate::{Diagnosis, Finding, Remedy};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use rkube_api::object::{name, namespace};
 use rkube_wire::volumes::Status;
 use serde_json::Value;
 
 /// The backups of one node run one after another, so each may be this late.
 pub const MAX_DELAY: SignedDuration = SignedDuration::from_hours(2);
+/// Backups that have been missing for longer are an error.
+const MAX_MILD_DELAY: SignedDuration = SignedDuration::from_hours(24);
+/// With the growing delays between them, these attempts take about [`MAX_MILD_DELAY`], unless the schedule is more frequent.
+const MAX_MILD_FAILURES: u32 = 9;
+
+/// Whether a backup that was due at this time is so late that its finding is an error.
+pub fn is_long_overdue(cluster: &Cluster<'_>, due: Timestamp) -> bool {
+    cluster.now().duration_since(due) > MAX_MILD_DELAY
+}
+
+/// A status has only the time of the latest failure. Neither the count nor the age of the last backup suffices alone:
+/// users can repeat an attempt at once, and a weekly backup is old at its first failure.
+fn has_failed_for_long(cluster: &Cluster<'_>, claim: &Value, status: &Status) -> bool {
+    let failures = status.failure.as_ref().map_or(0, |failure| failure.count);
+    let time_without_backup = match status.last_time() {
+        Some(last) => cluster.now().duration_since(last),
+        None => cluster.age(&claim["metadata"]["creationTimestamp"]),
+    };
+    failures > MAX_MILD_FAILURES && time_without_backup > MAX_MILD_DELAY
+}
 
 pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {
     let status = Status::of(claim);
@@ -69,21 +90,24 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
         ));
     }
     let Some(due) = status.due else { return };
+    if is_known_rehearsal(cluster) {
+        return diagnosis.details.push(format!("{last}; a rehearsal creates none"));
+    }
     let finding = match &status.failure {
-        Some(failure) => Finding::warning(
-            "BackupFailed",
-            claim,
-            format!("its backup failed: {}", failure.message),
-        )
-        .quoting_causes_in(&failure.message)
-        .since(Some(failure.time))
-        .evidence(format!("the next attempt is at {due:.0}"))
-        .remedy(retry("correct what the message names, and try again")),
-        None if cluster.now().duration_since(due) > MAX_DELAY => Finding::warning(
+        Some(failure) => {
+            Finding::error("BackupFailed", claim, format!("its backup failed: {}", failure.message))
+                .warning_if(!has_failed_for_long(cluster, claim, &status))
+                .quoting_causes_in(&failure.message)
+                .since(Some(failure.time))
+                .evidence(format!("the next attempt is at {due:.0}"))
+                .remedy(retry("correct what the message names, and try again"))
+        }
+        None if cluster.now().duration_since(due) > MAX_DELAY => Finding::error(
             "BackupOverdue",
             claim,
             format!("its backup was due at {due:.0}, and has not completed"),
         )
+        .warning_if(!is_long_overdue(cluster, due))
         .since(Some(due))
         .remedy(retry("start a backup, which shows what delays it")),
         None => return diagnosis.details.push(format!("{last}; the next is due at {due:.0}")),

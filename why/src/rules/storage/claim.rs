@@ -6,6 +6,7 @@ use crate::nearest::nearest;
 use crate::object::{event_text, joined, last_seen, shown, time};
 use crate::remedy::Workload;
 use crate::rules::capacity::milli;
+use crate::rules::purpose::is_known_rehearsal;
 use crate::rules::{scheduling, status};
 use crate::{Diagnosis, Finding, Remedy, rescue};
 use jiff::SignedDuration;
@@ -155,9 +156,13 @@ fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
                 return Some(misbound(claim, found));
             }
             let cause = format!("its volume {volume} does not exist any more");
-            let restore = Remedy::new(format!(
-                "create the PersistentVolume {volume} again, for the same storage"
-            ));
+            let storage = if is_known_rehearsal(cluster) {
+                "a copy of the storage, because the original cluster uses that"
+            } else {
+                "the same storage"
+            };
+            let restore =
+                Remedy::new(format!("create the PersistentVolume {volume} again, for {storage}"));
             let delete = Remedy::new("give up the data and delete the claim").run(
                 namespace(claim),
                 "delete {}",
@@ -246,17 +251,22 @@ fn misbound(claim: &Value, volume: &Value) -> Finding {
     Finding::error("VolumeLost", claim, cause).remedy(remedy)
 }
 
-/// Reports a local volume whose node has been deleted, and which has no standby copy.
-fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
+/// The node that has the data of a bound claim, if its volume is a built-in one.
+pub fn node_of_data<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<&'a str> {
     let annotations = &claim["metadata"]["annotations"];
     let volume = text(&claim["spec"]["volumeName"]);
-    let node = match cluster.quietly(|| cluster.get(kinds::VOLUME, "", volume)).found() {
-        Some(volume) => volume["metadata"]["annotations"][LOCAL_NODE].as_str()?,
+    match cluster.quietly(|| cluster.get(kinds::VOLUME, "", volume)).found() {
+        Some(volume) => volume["metadata"]["annotations"][LOCAL_NODE].as_str(),
         None if annotations[PROVISIONER] == LOCAL_PROVISIONER => {
-            annotations[SELECTED_NODE].as_str()?
+            annotations[SELECTED_NODE].as_str()
         }
-        None => return None,
-    };
+        None => None,
+    }
+}
+
+/// Reports a local volume whose node has been deleted, and which has no standby copy.
+fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
+    let node = node_of_data(cluster, claim)?;
     let is_gone = match cluster.quietly(|| cluster.get(kinds::NODE, "", node)) {
         Read::Unknown => cluster.warnings(claim).iter().any(|event| event["reason"] == "NodeGone"),
         read => read.is_absent(),

@@ -3,15 +3,22 @@
 use crate::cluster::Cluster;
 use crate::object::duration_text;
 use crate::{Diagnosis, Finding, Remedy};
+use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, name, namespace};
 use rkube_wire::volumes::standby::{Failover, State, Status};
 use serde_json::Value;
 
+/// How long a new claim may be without its first copy.
+const FIRST_COPY_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
+
 pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {
     let Some(status) = Status::of(claim) else { return };
     let copy = copy_text(cluster, &status);
+    let is_new = cluster.age(&claim["metadata"]["creationTimestamp"]) < FIRST_COPY_TIMEOUT;
+    let lacks_copy = status.copied_at.is_none() && !is_new;
     match status.state {
+        State::Starting if lacks_copy => diagnosis.findings.push(without_copy(claim, &status)),
         State::Protected if status.message.is_empty() => diagnosis.details.push(copy),
         State::Protected | State::Starting => {
             diagnosis.details.push(format!("{copy}: {}", status.message))
@@ -59,6 +66,17 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
         let finding = Finding::warning("VolumeDiverged", claim, cause).all_evidence(all);
         diagnosis.findings.push(finding.since(Some(newest.time)).remedy(export).remedy(discard));
     }
+}
+
+/// It has the code of any other lack of protection, so that a standby which has returned resolves nothing without a copy.
+fn without_copy(claim: &Value, status: &Status) -> Finding {
+    let cause = "it is unprotected: the first copy is not complete";
+    let wait = Remedy::new(format!(
+        "wait for the transfer; if that takes too long for the size, read the log of rkube on node {}",
+        status.primary
+    ));
+    let wait = wait.run(namespace(claim), "volume list", &[]);
+    Finding::warning("VolumeUnprotected", claim, cause).remedy(wait)
 }
 
 fn failover_text(Failover { time, from, copied_at, .. }: &Failover) -> String {

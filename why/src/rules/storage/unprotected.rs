@@ -1,22 +1,16 @@
-//! Data that no backup includes. It is a finding until its owner marks it so, except on the trial cluster of `rkube up`.
+//! Data that no backup includes. It is a finding until its owner marks it so, except on a cluster that is not meant to last.
 
 use crate::cluster::Cluster;
 use crate::object::joined;
+use crate::rules::purpose::needs_protection;
 use crate::{Finding, Remedy};
 use rkube_api::extensions::compose;
-use rkube_api::extensions::docker::{LOCALHOST_PORTS, VOLUME_GROUP};
+use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{annotation, controller, name, namespace};
 use rkube_wire::volumes::{MODE, Mode, Status, unclaimed_data};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-
-/// A plan and the history lack the controller that schedules backups, or its changes.
-fn is_installed(cluster: &Cluster<'_>) -> bool {
-    let (within, name) = LOCALHOST_PORTS;
-    cluster.is_live()
-        && cluster.quietly(|| cluster.get(kinds::CONFIG_MAP, within, name)).is_absent()
-}
 
 fn is_marked(object: &Value) -> bool {
     let label = object["metadata"]["labels"][MODE].as_str().unwrap_or_default();
@@ -37,7 +31,7 @@ pub fn of_claim(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     let is_ephemeral = controller(claim).is_some_and(|owner| owner["kind"] == kinds::POD.name);
     let is_disposable = is_read_only_upload || is_ephemeral || role == Some(compose::DANGLING);
     let is_scheduled = Status::of(claim).due.is_some();
-    if is_disposable || is_scheduled || is_marked(claim) || !is_installed(cluster) {
+    if is_disposable || is_scheduled || is_marked(claim) || !needs_protection(cluster) {
         return None;
     }
     let enable = Remedy::new("enable backups, and check that they cover it")
@@ -68,7 +62,8 @@ pub fn of_workload(cluster: &Cluster<'_>, workload: &Value) -> Option<Finding> {
         _ => return None,
     };
     let paths = BTreeSet::from_iter(unclaimed_data(template));
-    if paths.is_empty() || is_marked(workload) || is_marked(template) || !is_installed(cluster) {
+    if paths.is_empty() || is_marked(workload) || is_marked(template) || !needs_protection(cluster)
+    {
         return None;
     }
     let accept = if is_service {

@@ -47,6 +47,58 @@ fn full_cluster_is_preferred_to_a_reserved_node_and_needs_no_access_to_nodes() {
     assert_finds(&report, "InsufficientCapacity", &parts);
 }
 
+/// The pod `p`, which the node n1 rejects for `obstacle`, with its claim and its volume on that node.
+fn pod_beside_its_volume(obstacle: Value, obstacles_of_n2: &[Value]) -> [Value; 3] {
+    let elsewhere = json!({"type": "Volume", "claim": "data", "message": "not accessible"});
+    let obstacles = [obstacles_of_n2, &[elsewhere]].concat();
+    let other = json!({"nodes": 2, "closest": "n2", "obstacles": obstacles});
+    let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let pod = pending(json!([group(1, "n1", obstacle), other]));
+    [
+        with(pod, json!({"spec": {"volumes": volumes}})),
+        json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+            "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}),
+        json!({"kind": "PersistentVolume", "metadata": {"name": "v", "annotations": {"local.rkube.io/node": "n1"}}}),
+    ]
+}
+
+fn explain_on_two_nodes(objects: impl IntoIterator<Item = Value>) -> Report {
+    let nodes = ["n1", "n2"].map(|name| node(name, json!([{"type": "Ready", "status": "True"}])));
+    Fake::new(objects.into_iter().chain(nodes)).explain("Pod", "p")
+}
+
+#[test]
+fn volume_is_moved_to_a_node_that_its_pod_fits() {
+    let anti_affinity = json!({"type": "PodAntiAffinity", "topologyKey": "kubernetes.io/hostname"});
+    let port = json!({"type": "HostPort", "port": 80, "protocol": "TCP"});
+    for (obstacle, code) in [
+        (anti_affinity, "PodAntiAffinityUnmet"),
+        (full(), "InsufficientCapacity"),
+        (port, "HostPortInUse"),
+    ] {
+        let report = explain_on_two_nodes(pod_beside_its_volume(obstacle, &[]));
+        assert_finds(&report, code, &[]);
+        let commands = &report.findings[0].remedies[0].commands;
+        assert_eq!(commands, &["rkubectl -n ns volume move data --to n2"]);
+    }
+}
+
+#[test]
+fn move_is_not_offered_where_it_would_fail_or_not_help() {
+    let [pod, claim, volume] = pod_beside_its_volume(full(), &[]);
+    let second_user = with(pod.clone(), json!({"metadata": {"name": "q"}}));
+    let foreign_volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}});
+    for objects in [
+        pod_beside_its_volume(full(), &[full()]).to_vec(),
+        pod_beside_its_volume(taint("node.kubernetes.io/unreachable"), &[]).to_vec(),
+        vec![pod.clone(), claim.clone(), volume, second_user],
+        vec![pod, claim, foreign_volume],
+    ] {
+        let report = explain_on_two_nodes(objects);
+        assert!(report.has_faults() && !report.text().contains("volume move"), "{}", report.text());
+    }
+}
+
 #[test]
 fn message_is_used_without_a_verdict() {
     let mut pod = pending(json!([]));

@@ -5,6 +5,7 @@ mod containers;
 mod later;
 mod mistakes;
 mod network;
+mod protection;
 mod reports;
 mod workloads;
 
