@@ -329,3 +329,36 @@ impl Drop for VolumeLock {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkube_api::extensions::standby::{Policy, Roles};
+
+    #[test]
+    fn copy_is_due_at_once_when_the_standby_gets_an_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = dir.path().into();
+        let config = KubeletConfig { node_name: "x".into(), data_dir, ..KubeletConfig::default() };
+        let replicas = Replicas::load(&config).unwrap();
+        let policy = Policy { interval_seconds: 60, automatic: true, max_data_loss_seconds: 300 };
+        let assign = |address: Option<&str>| {
+            replicas.assign(Assignment {
+                volume: "v".into(),
+                roles: Roles::new("x", policy).with_roles("x", Some("y")),
+                bytes: 0,
+                address: address.map(|address| address.parse().unwrap()),
+                group: "v".into(),
+                release: false,
+            })
+        };
+        let is_due = || replicas.entries()["v"].due <= now();
+        assign(None);
+        replicas.with("v", |entry| entry.due = Duration::MAX);
+
+        assign(None);
+        assert!(!is_due());
+        assign(Some("192.0.2.2:10250"));
+        assert!(is_due());
+    }
+}
