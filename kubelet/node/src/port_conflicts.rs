@@ -21,6 +21,16 @@ const PUBLISH_DELAY: Duration = Duration::from_secs(2);
 
 type Port = (Protocol, u16);
 
+/// The arguments of a check.
+#[derive(PartialEq)]
+pub struct Needs {
+    /// The ports that load balancers have at the node's addresses.
+    pub ports: BTreeMap<Port, Name>,
+    /// The ports on which a listener of the Ingress proxy is no conflict.
+    pub shared: BTreeSet<(Name, Port)>,
+    pub addresses: Vec<IpAddr>,
+}
+
 /// The ports of load balancers that processes of this node use.
 pub struct PortConflicts {
     node: String,
@@ -28,23 +38,33 @@ pub struct PortConflicts {
     /// The Service that needs each port, and the start of the conflict.
     conflicts: BTreeMap<Port, (Name, Instant)>,
     annotation: Annotation,
+    last_check: Option<(Needs, Instant)>,
 }
 
 impl PortConflicts {
     pub fn new(client: Client, node: &str) -> Self {
         let events = ServiceEvents::new(client.clone(), node);
         let annotation = Annotation::new(client, node, PORTS_IN_USE);
-        Self { node: node.into(), events, conflicts: BTreeMap::new(), annotation }
+        Self { node: node.into(), events, conflicts: BTreeMap::new(), annotation, last_check: None }
     }
 
-    /// Checks the ports that load balancers have at the node's `addresses`. The Ingress proxy's listeners on
-    /// the `shared` ones are no conflict. Returns the delay until the next check.
-    pub async fn check(
-        &mut self,
-        ports: &BTreeMap<Port, Name>,
-        shared: &BTreeSet<(Name, Port)>,
-        addresses: &[IpAddr],
-    ) -> Duration {
+    /// Returns the delay until the next check. To list its TCP sockets, the kernel walks its whole table of connections,
+    /// which takes milliseconds even if it is empty. So a change of endpoints alone causes no check.
+    pub async fn check_if_due(&mut self, needs: Needs) -> Duration {
+        if let Some((checked, at)) = &self.last_check
+            && *checked == needs
+            && self.conflicts.is_empty()
+            && let Some(remaining) = CHECK_INTERVAL.checked_sub(at.elapsed())
+        {
+            return remaining;
+        }
+        let started = Instant::now();
+        let delay = self.check(&needs).await;
+        self.last_check = Some((needs, started));
+        delay
+    }
+
+    async fn check(&mut self, Needs { ports, shared, addresses }: &Needs) -> Duration {
         // A conflict removes the node from its load balancer, and so the port from `ports`.
         let watched = ports.keys().chain(self.conflicts.keys()).copied().collect();
         let in_use = listeners::taken(&watched, addresses);

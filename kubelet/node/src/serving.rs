@@ -3,7 +3,7 @@
 
 use crate::files::Membership;
 use crate::health::{Health, HealthPorts};
-use crate::port_conflicts::PortConflicts;
+use crate::port_conflicts::{Needs, PortConflicts};
 use ipnet::IpNet;
 use kube::Client;
 use parking_lot::RwLock;
@@ -110,7 +110,8 @@ impl Serving {
         if let Err(error) = self.loopback.set(ways).await {
             tracing::warn!(%error, "failed to serve host ports and Service ports on this node's 127.0.0.1");
         }
-        Ok(self.conflicts.check(&ports, &shared_ports, &here.addresses).await)
+        let needs = Needs { ports, shared: shared_ports, addresses: here.addresses.clone() };
+        Ok(self.conflicts.check_if_due(needs).await)
     }
 
     /// Waits until another process removes rules or routes. The next `apply` restores them.
