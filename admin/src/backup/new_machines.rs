@@ -8,14 +8,20 @@ use super::volumes;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use jiff::{SignedDuration, Timestamp};
 use rkube_api::extensions::standby;
 use rkube_api::object::{controller, is_finished, list, name, namespace, text};
 use rkube_apiserver::membership::restoration::Restoration;
 use rkube_wire::backups::{MACHINES, Omission, RESTORING_TAINT};
+use rkube_wire::notifications;
+use rkube_wire::silences::{self, Silence};
 use rkube_wire::volumes::settings::{FIELD, Key, Settings};
 use rkube_wire::volumes::{SECRET, STATUS, Status};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+
+/// Lasts until the machines have joined. `rkubectl cluster restore` then renews the silence.
+const SILENCE_DURATION: SignedDuration = SignedDuration::from_mins(30);
 
 pub struct NewMachines {
     /// The nodes that will join. They get the labels and taints of their namesakes, and [`RESTORING_TAINT`].
@@ -68,6 +74,7 @@ impl NewMachines {
                 .context("failed to update the settings of volume backups")?;
         }
         forget_restores(state)?;
+        silence_notifications(state)?;
         Ok(omissions)
     }
 
@@ -137,6 +144,21 @@ fn custom_taints(node: &Value) -> Vec<Value> {
         !key.starts_with("node.kubernetes.io/") && key != RESTORING_TAINT
     };
     list(&node["spec"]["taints"]).iter().filter(is_custom).cloned().collect()
+}
+
+/// The new cluster starts without its volumes and its backups, which is no news to the user who restores it.
+fn silence_notifications(state: &mut Restoration) -> Result<()> {
+    let has_targets = state.get("secrets", notifications::OBJECTS)?.is_some();
+    if !has_targets {
+        return Ok(());
+    }
+    let (namespace, name) = silences::CONFIG_MAP;
+    let metadata = json!({"namespace": namespace, "name": name});
+    let empty = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+    let mut map = state.get("configmaps", silences::CONFIG_MAP)?.unwrap_or(empty);
+    let silence = Silence { subject: None, until: Some(Timestamp::now() + SILENCE_DURATION) };
+    map["data"][silence.key()] = json!(silence).to_string().into();
+    Ok(state.put("configmaps", map)?)
 }
 
 /// Drops the records of the original's restores, so that each record in a claim's status stems from the new cluster.

@@ -34,8 +34,9 @@ impl Statuses {
         Ok(statuses.is_some_and(|statuses| statuses.contains_key(member)))
     }
 
-    /// Keeps the directory of the last backup.
-    pub async fn publish_failure(&self, due: Timestamp, failure: String) {
+    /// Keeps the directory of the last backup, and a due time that has passed, from which `why` learns how long the
+    /// attempts have failed.
+    pub async fn publish_failure(&self, retry: Timestamp, failure: String) {
         let last = loop {
             match self.read().await {
                 Ok(last) => break last,
@@ -45,6 +46,7 @@ impl Statuses {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
+        let due = last.as_ref().map_or(retry, |last| last.due.min(retry));
         let directory = last.and_then(|status| status.directory);
         self.publish(Some(Status { due, failure: Some(failure), directory })).await;
     }

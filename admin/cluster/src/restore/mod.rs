@@ -11,6 +11,7 @@ mod machines;
 pub mod report;
 mod selection;
 mod settings;
+mod silence;
 
 use super::access::Access;
 use super::backup::{self, Setup, VOLUMES_FLAG};
@@ -74,8 +75,15 @@ pub async fn run(ctx: &Context, login: &Login, args: &RestoreArgs) -> Result<()>
     let restore = Restore { ctx, login, args, access: args.access()? };
     let (mut site, record) = restore.start_cluster().await?;
     let mut report = Report::new(&record, &site.entry.facts.setting_rules, args.cluster.flags());
-    restore.fill_cluster(&mut site, &record, &mut report).await.map_err(incomplete)?;
-    workloads::report_unready(&site, &mut report).await.map_err(incomplete)?;
+    let member = site.entry.ssh.destination.clone();
+    let work = async {
+        restore.fill_cluster(&mut site, &record, &mut report).await?;
+        workloads::report_unready(&site, &mut report).await
+    };
+    // A rehearsal has no targets of notifications.
+    let result =
+        if record.is_rehearsal { work.await } else { silence::during(login, &member, work).await };
+    result.map_err(incomplete)?;
     report.finish(ctx)
 }
 
