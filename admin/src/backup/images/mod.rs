@@ -27,7 +27,7 @@ use rkube_api::object::typed::is_node_ready;
 pub struct Image {
     digest: String,
     entry: Entry,
-    /// Its names, or else its digest.
+    /// See [`label`].
     label: String,
 }
 
@@ -40,15 +40,25 @@ pub async fn in_use(client: &Client) -> Result<Vec<Image>> {
         if entry.unused_since.is_some() {
             continue;
         }
-        let names = catalogs
-            .iter()
-            .flat_map(|(_, catalog)| &catalog.names)
-            .filter(|(_, named)| **named == digest);
-        let names = Vec::from_iter(names.map(|(name, _)| name.as_str()));
-        let label = if names.is_empty() { digest.clone() } else { names.join(", ") };
+        let label = label(&catalogs, &digest);
         images.push(Image { digest, entry, label });
     }
     Ok(images)
+}
+
+/// The names of an image, or else its digest, each with the namespace that has it.
+fn label(catalogs: &Catalogs, digest: &str) -> String {
+    let mut names = Vec::new();
+    let mut digests = Vec::new();
+    for (namespace, catalog) in catalogs.iter() {
+        let owner = namespace.map(|name| format!(" of namespace {name}")).unwrap_or_default();
+        let own_names = catalog.names.iter().filter(|(_, named)| *named == digest);
+        names.extend(own_names.map(|(name, _)| format!("{name}{owner}")));
+        if catalog.images.contains_key(digest) {
+            digests.push(format!("{digest}{owner}"));
+        }
+    }
+    if names.is_empty() { digests.join(", ") } else { names.join(", ") }
 }
 
 impl Image {

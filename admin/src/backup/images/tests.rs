@@ -1,14 +1,14 @@
 //! Saves images from nodes in memory to a directory.
 
 use super::store::{INDEX_PREFIX, PART_BYTES};
-use super::{Image, ImageStore, Saving, Verification, prune, restore};
+use super::{Image, ImageStore, Saving, Verification, label, prune, restore};
 use crate::backup::location::Location;
 use anyhow::Result;
 use futures::TryStreamExt;
 use jiff::Timestamp;
 use kube::client::Body;
 use parking_lot::Mutex;
-use rkube_api::extensions::images::Entry;
+use rkube_api::extensions::images::{Catalogs, Entry};
 use rkube_cri::oci::{self, Descriptor, Manifest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -220,4 +220,19 @@ async fn index_is_saved_with_the_manifest_of_its_architecture() {
     let index = site.add_blob(oci::INDEX, index.to_string().as_bytes());
     site.back_up("first", &[&index]).await.unwrap();
     assert_eq!(site.restore(&index).await.unwrap()[3..], [b"amd64"]);
+}
+
+#[test]
+fn label_has_the_name_and_the_namespace() {
+    let mut catalogs = Catalogs::default();
+    for (namespace, digest, names) in [
+        (None, "1", &["base".to_owned()][..]),
+        (Some("ann"), "2", &["app".to_owned()]),
+        (Some("borrower"), "2", &[]),
+        (Some("ann"), "3", &[]),
+    ] {
+        catalogs.entry(namespace).publish(digest, &Entry::default(), names);
+    }
+    let labels = ["1", "2", "3"].map(|digest| label(&catalogs, digest));
+    assert_eq!(labels, ["base", "app of namespace ann", "3 of namespace ann"]);
 }
