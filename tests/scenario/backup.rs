@@ -3,11 +3,13 @@
 use crate::ports::free_port;
 use crate::run::eventually;
 use crate::server::{self, Server, within};
+use jiff::{SignedDuration, Timestamp};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-pub const TESTS: &[(&str, fn())] = &[("in_a_directory", in_a_directory)];
+pub const TESTS: &[(&str, fn())] =
+    &[("in_a_directory", in_a_directory), ("interim_backup_is_renewed", interim_backup_is_renewed)];
 
 const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "key-id"), ("AWS_SECRET_ACCESS_KEY", "secret-key")];
@@ -16,6 +18,54 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 fn in_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     lose_and_restore(dir.path(), "backups/daily");
+}
+
+/// A restart stands in for the wait of ten minutes.
+fn interim_backup_is_renewed() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    pass_file(dir);
+    let command = |data: &Path, port| {
+        let mut command = server::command(data, port);
+        command.args(["--backup-to=bk", "--backup-passphrase-file=pass", "--backup-keep=1"]);
+        command.arg("--backup-schedule=@every 24h").current_dir(dir);
+        command
+    };
+    let list = || Vec::from_iter(run(dir, "list bk").lines().map(String::from));
+    let backdate = |path: &str, minutes| {
+        let (_, rest) = path.split_once('Z').unwrap();
+        let time = Timestamp::now() - SignedDuration::from_mins(minutes);
+        let backdated = format!("bk/rkube-{}Z{rest}", time.strftime("%Y%m%dT%H%M%S"));
+        std::fs::rename(dir.join(path), dir.join(&backdated)).unwrap();
+        backdated
+    };
+    let mut server = Server::start_with(command);
+    until("it has created a backup", || server.log().contains("backed up to"));
+    let mut scheduled = String::new();
+    server.kill_and_start_with(|data, port| {
+        scheduled = backdate(&list()[0], 60);
+        command(data, port)
+    });
+    until("an interim backup follows", || list().len() == 2);
+
+    printed(server.rkubectl(&["create", "namespace", "wiki"]));
+    let mut outdated = String::new();
+    server.kill_and_start_with(|data, port| {
+        outdated = backdate(&list()[1], 11);
+        command(data, port)
+    });
+    until("the interim backup is replaced", || !list().contains(&outdated));
+    let [first, interim] = list().try_into().unwrap();
+    assert_eq!(first, scheduled);
+    assert!(interim.ends_with("-interim.backup"), "{interim}");
+    drop(server);
+
+    let restored = Server::start_with(|data, port| {
+        let data_dir = data.display();
+        run(dir, &format!("restore {interim} --passphrase-file=pass --data-dir={data_dir}"));
+        server::command(data, port)
+    });
+    printed(restored.rkubectl(&["get", "namespace", "wiki"]));
 }
 
 /// Tests backups to S3. The server is rclone, which verifies request signatures.

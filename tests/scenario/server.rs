@@ -160,8 +160,13 @@ impl Server {
 
     /// Kills the process, as a power cut would, and restarts it normally.
     pub fn kill_and_start(&mut self) {
+        self.kill_and_start_with(command);
+    }
+
+    /// `make` is like that of [`Self::start_with`], and runs while the server is down.
+    pub fn kill_and_start_with(&mut self, make: impl FnOnce(&Path, u16) -> Command) {
         kill_and_reap(&mut self.child);
-        self.child = command(&self.data(), self.port)
+        self.child = make(&self.data(), self.port)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

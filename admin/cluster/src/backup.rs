@@ -68,6 +68,9 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
         for member in &members {
             member.run(&setup.install_command(&["--dry-run"])).await?;
         }
+        for member in members.iter().filter(|member| site.node(member.name()).is_some()) {
+            setup.test_restic(member).await?;
+        }
         let known = KnownPassphrase::read(&site, &members).await?;
         setup.access.passphrase = known.choose(ctx, passphrase_file, args.change_passphrase)?;
         for member in &members {
@@ -80,7 +83,13 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
         setup.enable(&mut site, member).await?;
     }
     let entry = &site.entry;
-    entry.ssh.show(&entry.command(&["rkubectl", "volume", "check-location"])).await
+    let check_nodes = entry.command(&["rkubectl", "volume", "check-location"]);
+    entry.ssh.show(&check_nodes).await.map_err(|error| match error {
+        Error::Exit(_) => error,
+        _ => Error::Plain(format!(
+            "{error}\nThe new location is in effect. Repair those nodes, or repeat the command with another location."
+        )),
+    })
 }
 
 /// It is the members that reject the location of another cluster.
@@ -152,6 +161,12 @@ impl Setup {
         ]);
         command.extend(self.flags.iter().map(String::as_str));
         command
+    }
+
+    /// restic rejects some locations that rkube accepts, and may have other credentials.
+    async fn test_restic(&self, member: &Machine) -> Result<()> {
+        let check = ["rkube", "backup", "check-restic", "--", &self.access.location];
+        self.access.run(member, &member.command(&check)).await.map(drop)
     }
 
     /// Creates a backup.

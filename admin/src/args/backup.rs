@@ -134,6 +134,13 @@ pub enum BackupCommand {
         /// Location of the repository, or its last part, which is the claim's UID
         repository: String,
     },
+    /// Test whether this machine's restic can use a location
+    #[command(hide = true)]
+    CheckRestic {
+        /// Backup location: a directory, or https://HOST/BUCKET/PREFIX for S3-compatible storage
+        #[arg(value_name = "LOCATION")]
+        place: String,
+    },
 }
 
 /// `rkube backup list`

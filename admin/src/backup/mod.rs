@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 mod archive;
+mod changes;
 mod create;
 mod identity;
 mod images;
@@ -13,7 +14,9 @@ mod name;
 mod new_machines;
 mod ownership;
 mod rehearsal;
+mod restic;
 mod restore;
+mod retention;
 mod s3;
 mod schedule;
 mod status;
@@ -49,6 +52,7 @@ pub async fn run(command: BackupCommand) -> Result<()> {
             ensure!(uid.len() == 36, "{repository:?} does not end in the UID of a claim");
             println!("{}", Passphrase::read(&passphrase_file)?.volume_key().password(uid));
         }
+        BackupCommand::CheckRestic { place } => restic::check(&Location::parse(&place)?).await?,
         BackupCommand::Describe(file) => restore::describe(&file).await?,
         BackupCommand::Restore(args) => restore::objects(args).await?,
         BackupCommand::RestoreImages { admin, passphrase_file, place, json } => {
@@ -78,7 +82,7 @@ async fn create_now(
     let location = &ownership.location;
     let name = Name::new(Timestamp::now(), &cluster, MANUAL).to_string();
     let head = Head::new(keys, data_dir);
-    let summary = create::backup(&client, head, passphrase.clone(), location, &name).await?;
+    let summary = create::backup(&client, head, passphrase, location, &name).await?;
     println!("{location}/{name}");
 
     let save_images = async {

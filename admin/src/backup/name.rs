@@ -20,12 +20,14 @@ pub struct Name {
     pub created: Timestamp,
     /// See [`super::identity`].
     pub cluster: Option<String>,
-    /// The ID of a member, or [`MANUAL`].
+    /// The ID of a member, its [`interim_creator`], or [`MANUAL`].
     pub creator: String,
 }
 
 impl Name {
-    pub fn new(created: Timestamp, cluster: &str, creator: &str) -> Self {
+    /// Drops the fraction of a second, which the text lacks.
+    pub fn new(time: Timestamp, cluster: &str, creator: &str) -> Self {
+        let created = time - SignedDuration::from_nanos(time.subsec_nanosecond().into());
         Name { created, cluster: Some(cluster.into()), creator: creator.into() }
     }
 
@@ -51,6 +53,12 @@ impl fmt::Display for Name {
     }
 }
 
+/// The creator of the backups with which a member follows changes between its scheduled ones. Release 0.3 takes it for
+/// another member, so it lists these backups and keeps their images.
+pub fn interim_creator(member: &str) -> String {
+    format!("{member}-interim")
+}
+
 /// Whether a time is further ahead than the clocks of two machines normally differ.
 pub fn is_in_future(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now) > MAX_CLOCK_SKEW
@@ -64,6 +72,11 @@ mod tests {
     fn names_with_and_without_a_cluster_are_parsed_and_written_again() {
         for (text, cluster, creator) in [
             ("rkube-20270105T120000Z-cluster-0a1b2c3d-manual.backup", Some("0a1b2c3d"), MANUAL),
+            (
+                "rkube-20270105T120000Z-cluster-0a1b-07dc-interim.backup",
+                Some("0a1b"),
+                "07dc-interim",
+            ),
             ("rkube-20270105T120000Z-07dc91242dc25248.backup", None, "07dc91242dc25248"),
             ("rkube-20270105T120000Z-before-upgrade.backup", None, "before-upgrade"),
         ] {

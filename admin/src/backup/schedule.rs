@@ -1,29 +1,37 @@
 //! A member's scheduled backups. The next due time is derived from the existing backups, so the schedule survives
 //! restarts.
+//!
+//! Between two scheduled backups, the leader renews one interim backup after [changes](super::changes) of the objects.
 
 use super::access;
 use super::archive::{Head, Passphrase};
+use super::changes::Fingerprint;
 use super::create;
 use super::images::{self, ImageStore, Saving, Verification};
 use super::location::Location;
-use super::name::Name;
+use super::name::{Name, interim_creator, is_in_future};
 use super::ownership::Ownership;
+use super::retention::{self, Verifier};
 use super::status::Statuses;
 use crate::args::BackupSchedule;
 use anyhow::{Context, Result, anyhow, ensure};
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use rkube_api::cron::Schedule;
 use rkube_apiserver::{ApiServer, HexId};
 use rkube_wire::backups::Status;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 
 /// The retry delay after a failure, and the longest sleep between checks of the wall clock, which may jump.
 pub const MINUTE: Duration = Duration::from_secs(60);
+/// The time from any backup to an interim one.
+const INTERIM_DELAY: SignedDuration = SignedDuration::from_mins(10);
 
 /// The backup schedule and location.
 pub struct Scheduled {
@@ -80,10 +88,9 @@ impl Scheduled {
         registry.register("rkube_backup_timestamp_seconds", help, self.newest.clone());
         server.diagnostics().add_metrics(registry);
         let work = || async {
-            let mut verification = Verification::default();
+            let mut runner = Runner::new(&self, &server, &client, &statuses);
             loop {
-                if let Err(error) = self.next(&server, &client, &statuses, &mut verification).await
-                {
+                if let Err(error) = runner.next().await {
                     let failure = rkube_client::chain(&*error);
                     tracing::error!("scheduled backup failed, will retry: {failure}");
                     statuses.publish_failure(Timestamp::now() + MINUTE, failure).await;
@@ -119,67 +126,13 @@ impl Scheduled {
         Ok(())
     }
 
-    /// Completes the last backup, waits until the next is due, creates it, and deletes the oldest ones. Only this member's
-    /// backups count, so that a recreated cluster does not delete the backups that could restore the lost one.
-    async fn next(
-        &self,
-        server: &ApiServer,
-        client: &kube::Client,
-        statuses: &Statuses,
-        verification: &mut Verification,
-    ) -> Result<()> {
-        let creator = HexId(server.store().identity().member_id).to_string();
-        let (cluster, names) = self.ownership.check(client).await?;
-        self.check_mounted(&names, statuses).await?;
-        let newest = newest(&names, &creator, Timestamp::now());
-        if let Some(newest) = newest {
-            let last = newest.created;
-            self.newest.set(last.as_second());
-            let due = self.schedule.next(last).context("the backup schedule has no next run")?;
-            // The verification is first, so that the files that it deletes are written again.
-            let verified = self.verify_images(server, statuses, verification).await;
-            let verified = verified.context("failed to verify the images");
-            let saved = self.save_images(server, client, statuses, &newest.to_string()).await;
-            let failure = saved.and(verified).err().map(|error| rkube_client::chain(&*error));
-            let mut wake = due;
-            if let Some(failure) = &failure {
-                tracing::error!("failed to complete the last backup, will retry: {failure}");
-                wake = due.min(Timestamp::now() + MINUTE);
-            }
-            statuses.publish(Some(Status { due, failure, directory: self.directory() })).await;
-            while let now = Timestamp::now()
-                && (last..wake).contains(&now)
-            {
-                tokio::time::sleep(wake.duration_since(now).unsigned_abs().min(MINUTE)).await;
-            }
-            // A retry concerns only the images. A new backup each minute would displace the earlier ones.
-            if wake < due {
-                return Ok(());
-            }
-            // During the wait, the location may have been unmounted, or emptied and taken by another cluster.
-            let (_, names) = self.ownership.check(client).await?;
-            self.check_mounted(&names, statuses).await?;
-        }
-        let now = Timestamp::now();
-        let name = Name::new(now, &cluster, &creator).to_string();
-        let head = Head::new(server.pki().shared_keys(), &server.config().data_dir);
-        create::backup(client, head, Arc::clone(&self.passphrase), self.location(), &name).await?;
-        self.backed_up.notify_one();
-        tracing::info!("backed up to {}/{name}", self.location());
-        verification.add(newest.map_or(now, |newest| newest.created)..now);
-        for name in surplus(self.location().backups().await?, &creator, now, self.keep) {
-            self.location().delete(&name.to_string()).await?;
-        }
-        Ok(())
-    }
-
     async fn has_images(&self) -> Result<bool> {
         Ok(self.location().list().await?.iter().any(|name| name == images::DIRECTORY))
     }
 
     async fn image_store(&self, server: &ApiServer) -> Result<ImageStore> {
         let passphrase = Arc::clone(&self.passphrase);
-        let key = tokio::task::spawn_blocking(move || passphrase.volume_key()).await?;
+        let key = spawn_blocking(move || passphrase.volume_key()).await?;
         ImageStore::new(self.location(), key, HexId(server.store().identity().cluster_id))
     }
 
@@ -226,6 +179,194 @@ impl Scheduled {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Scheduled,
+    Interim,
+}
+
+/// The backup that this process has written last.
+struct Written {
+    name: Name,
+    /// From just before the backup, so that no change is missed.
+    fingerprint: Arc<Fingerprint>,
+}
+
+/// Executes the schedule. Only this member's backups count, so that a recreated cluster does not delete the backups that
+/// could restore the lost one.
+struct Runner<'a> {
+    scheduled: &'a Scheduled,
+    server: &'a ApiServer,
+    client: &'a kube::Client,
+    statuses: &'a Statuses,
+    /// The member's ID.
+    member: String,
+    verifier: Verifier<'a>,
+    image_verification: Verification,
+    written: Option<Written>,
+}
+
+impl<'a> Runner<'a> {
+    fn new(
+        scheduled: &'a Scheduled,
+        server: &'a ApiServer,
+        client: &'a kube::Client,
+        statuses: &'a Statuses,
+    ) -> Self {
+        Runner {
+            scheduled,
+            server,
+            client,
+            statuses,
+            member: HexId(server.store().identity().member_id).to_string(),
+            verifier: Verifier::new(scheduled.location(), &scheduled.passphrase),
+            image_verification: Verification::default(),
+            written: None,
+        }
+    }
+
+    /// Completes the last backup, waits until the next is due, and creates it.
+    async fn next(&mut self) -> Result<()> {
+        let (cluster, names) = self.check_location().await?;
+        self.verifier.retain(&names);
+        let now = Timestamp::now();
+        let Some(last_scheduled) = newest(&names, &self.member, now) else {
+            return self.create(Kind::Scheduled, &cluster, None).await;
+        };
+        let last_interim = newest(&names, &interim_creator(&self.member), now);
+        let last = last_interim.map_or(last_scheduled, |interim| interim.max(last_scheduled));
+        let since = last_scheduled.created;
+        self.scheduled.newest.set(last.created.as_second());
+        let due = self.scheduled.schedule.next(since);
+        let due = due.context("the backup schedule has no next run")?;
+
+        let completed = match self.verifier.is_valid(last).await {
+            Ok(true) => self.complete(last, &names).await,
+            Ok(false) => return self.create(Kind::Scheduled, &cluster, Some(since)).await,
+            Err(error) => Err(error.context("failed to read back the last backup")),
+        };
+        let failure = completed.err().map(|error| rkube_client::chain(&*error));
+        let directory = self.scheduled.directory();
+        self.statuses.publish(Some(Status { due, failure: failure.clone(), directory })).await;
+        let kind = match failure {
+            None => self.wait(since..due).await?,
+            Some(failure) => {
+                tracing::error!("failed to complete the last backup, will retry: {failure}");
+                let retry = Timestamp::now() + MINUTE;
+                while sleep_within(&(since..due.min(retry))).await {}
+                // A retry concerns only the last backup. A new one each minute would displace the earlier ones.
+                if retry < due {
+                    return Ok(());
+                }
+                Kind::Scheduled
+            }
+        };
+        // During the wait, the location may have been unmounted, or emptied and taken by another cluster.
+        self.check_location().await?;
+        self.create(kind, &cluster, Some(since)).await
+    }
+
+    /// Returns the cluster's name, and the backups in the location.
+    async fn check_location(&self) -> Result<(String, Vec<Name>)> {
+        let (cluster, names) = self.scheduled.ownership.check(self.client).await?;
+        self.scheduled.check_mounted(&names, self.statuses).await?;
+        Ok((cluster, names))
+    }
+
+    /// Saves the images of the member's last backup, which is valid, and deletes the backups that it displaces.
+    async fn complete(&mut self, last: &Name, names: &[Name]) -> Result<()> {
+        let Runner { scheduled, server, client, statuses, .. } = *self;
+        scheduled.backed_up.notify_one();
+        let deleted = self.delete_surplus(names).await;
+        // The verification is first, so that the files that it deletes are written again.
+        let verified =
+            scheduled.verify_images(server, statuses, &mut self.image_verification).await;
+        scheduled.save_images(server, client, statuses, &last.to_string()).await?;
+        let is_written_last = self.written.as_ref().is_some_and(|written| written.name == *last);
+        for name in retention::superseded(names, &self.member, last, is_written_last) {
+            scheduled.location().delete(&name.to_string()).await?;
+        }
+        verified.context("failed to verify the images").and(deleted)
+    }
+
+    async fn delete_surplus(&mut self, names: &[Name]) -> Result<()> {
+        let keep = self.scheduled.keep;
+        let now = Timestamp::now();
+        for name in retention::surplus(names, &self.member, now, keep, &mut self.verifier).await {
+            self.scheduled.location().delete(&name.to_string()).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a backup is due. `period` is the time between two scheduled ones.
+    async fn wait(&self, period: Range<Timestamp>) -> Result<Kind> {
+        while period.contains(&Timestamp::now()) {
+            if self.is_interim_due().await? {
+                return Ok(Kind::Interim);
+            }
+            sleep_within(&period).await;
+        }
+        Ok(Kind::Scheduled)
+    }
+
+    async fn is_interim_due(&self) -> Result<bool> {
+        match defers_to_leader(self.server, self.statuses).await {
+            Ok(false) => {}
+            Ok(true) => return Ok(false),
+            // An election is no failure of backups, and the next check follows within a minute.
+            Err(error) => {
+                tracing::debug!("failed to read whether the leader has backups: {error:#}");
+                return Ok(false);
+            }
+        }
+        if !self.may_have_changes().await? {
+            return Ok(false);
+        }
+        let names = self.scheduled.location().backups().await?;
+        Ok(!has_recent_backup(&names, Timestamp::now()))
+    }
+
+    /// The changes before this process's first backup are unknown.
+    async fn may_have_changes(&self) -> Result<bool> {
+        let Some(written) = &self.written else { return Ok(true) };
+        let fingerprint = Arc::clone(&written.fingerprint);
+        let view = self.server.store().view();
+        Ok(spawn_blocking(move || !fingerprint.matches(&view)).await?)
+    }
+
+    /// `since` is the time of the last scheduled backup.
+    async fn create(&mut self, kind: Kind, cluster: &str, since: Option<Timestamp>) -> Result<()> {
+        let Runner { scheduled, server, client, .. } = *self;
+        let view = server.store().view();
+        let fingerprint = Arc::new(spawn_blocking(move || Fingerprint::of(&view)).await?);
+        let creator = match kind {
+            Kind::Scheduled => self.member.clone(),
+            Kind::Interim => interim_creator(&self.member),
+        };
+        let name = Name::new(Timestamp::now(), cluster, &creator);
+        let location = scheduled.location();
+        let head = Head::new(server.pki().shared_keys(), &server.config().data_dir);
+        create::backup(client, head, &scheduled.passphrase, location, &name.to_string()).await?;
+        tracing::info!("backed up to {location}/{name}");
+        if kind == Kind::Scheduled {
+            self.image_verification.add(since.unwrap_or(name.created)..name.created);
+        }
+        self.verifier.record_valid(name.clone());
+        self.written = Some(Written { name, fingerprint });
+        Ok(())
+    }
+}
+
+/// Sleeps towards the end of a period, for at most a minute. Returns false if the time is outside it.
+async fn sleep_within(period: &Range<Timestamp>) -> bool {
+    let now = Timestamp::now();
+    if !period.contains(&now) {
+        return false;
+    }
+    tokio::time::sleep(period.end.duration_since(now).unsigned_abs().min(MINUTE)).await;
+    true
+}
+
 /// Whether another member leads, and has scheduled backups too.
 async fn defers_to_leader(server: &ApiServer, statuses: &Statuses) -> Result<bool> {
     let store = server.store();
@@ -244,15 +385,10 @@ fn newest<'a>(names: &'a [Name], creator: &str, now: Timestamp) -> Option<&'a Na
     names.iter().filter(|name| name.creator == creator && name.created <= now).max()
 }
 
-/// The backups of a creator beyond the `keep` newest, once it has created one at `now`.
-///
-/// Those with a later date were written earlier, so they count as the oldest. They are not all deleted at once, because it
-/// may be the present time that is wrong.
-fn surplus(mut names: Vec<Name>, creator: &str, now: Timestamp, keep: usize) -> Vec<Name> {
-    names.retain(|name| name.creator == creator);
-    names.sort_by_key(|name| (name.created <= now, name.created));
-    names.truncate(names.len().saturating_sub(keep));
-    names
+/// Whether any creator has a backup within the [`INTERIM_DELAY`], so that a new leader keeps the delay too.
+fn has_recent_backup(names: &[Name], now: Timestamp) -> bool {
+    let is_recent = |time| !is_in_future(time, now) && now.duration_since(time) < INTERIM_DELAY;
+    names.iter().any(|name| is_recent(name.created))
 }
 
 #[cfg(test)]
@@ -276,11 +412,10 @@ mod tests {
     }
 
     #[test]
-    fn future_backups_are_deleted_first_and_only_beyond_the_limit() {
-        for (keep, expected) in [(4, &[][..]), (3, &[8]), (1, &[8, 9, 1])] {
-            let deleted = surplus(names(), "a", at(2), keep);
-            let seconds = Vec::from_iter(deleted.iter().map(|name| name.created.as_second()));
-            assert_eq!(seconds, expected);
+    fn interim_backup_waits_ten_minutes_after_any_other() {
+        let names = [Name::new(at(1000), "c", "manual"), Name::new(at(9000), "c", "a")];
+        for (now, expected) in [(990, true), (1599, true), (1600, false)] {
+            assert_eq!(has_recent_backup(&names, at(now)), expected, "{now}");
         }
     }
 }
