@@ -179,17 +179,70 @@ impl Machine {
         if !self.has_cluster_data() {
             return Ok(());
         }
-        let dir = &self.facts.data_dir;
-        if !is_same_cluster(&self.facts.authority, authority) {
-            return Err(self.ssh.error(&format!("{dir} has the data of another cluster")));
+        let is_other_cluster = !is_same_cluster(&self.facts.authority, authority);
+        if !is_other_cluster && is_same_copy {
+            return Ok(());
         }
-        if !is_same_copy {
-            let owner =
-                if self.rehearsal().is_some() { "a rehearsal" } else { "the original cluster" };
-            return Err(self
-                .ssh
-                .error(&format!("{dir} has the data of {owner}, which is another cluster")));
+        let owner = match self.rehearsal() {
+            Some(_) => DataOwner::Rehearsal,
+            None if is_other_cluster => DataOwner::OtherCluster,
+            None => DataOwner::Original,
+        };
+        Err(self.ssh.error(&owner.describe(&self.facts.data_dir, self.has_service())))
+    }
+}
+
+/// The cluster whose data keeps a machine from being used.
+#[derive(Clone, Copy)]
+enum DataOwner {
+    Rehearsal,
+    /// The cluster of which the present one is a rehearsal.
+    Original,
+    OtherCluster,
+}
+
+impl DataOwner {
+    /// The remedy deletes no data that a site may still depend on.
+    fn describe(self, dir: &str, has_service: bool) -> String {
+        let cleanup = format!("rkube cleanup --delete-data --yes --data-dir {}", quote(dir));
+        let deletion = if has_service { "rkube uninstall --delete-data" } else { &cleanup };
+        let owner = match self {
+            DataOwner::Rehearsal => {
+                format!(
+                    "a rehearsal, which is another cluster; to delete it, run `{deletion}` there"
+                )
+            }
+            DataOwner::Original => {
+                "the original cluster, which is another cluster; a rehearsal needs spare machines"
+                    .into()
+            }
+            DataOwner::OtherCluster if has_service => "another cluster".into(),
+            DataOwner::OtherCluster => {
+                format!(
+                    "another cluster; if its volumes are no longer needed, run `{deletion}` there"
+                )
+            }
+        };
+        format!("{dir} has the data of {owner}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedy_for_foreign_data_works_without_the_service_and_spares_a_site() {
+        let cleanup = Some("rkube cleanup --delete-data --yes --data-dir /data");
+        for (owner, has_service, expected) in [
+            (DataOwner::Rehearsal, false, cleanup),
+            (DataOwner::Rehearsal, true, Some("rkube uninstall --delete-data")),
+            (DataOwner::OtherCluster, false, cleanup),
+            (DataOwner::OtherCluster, true, None),
+            (DataOwner::Original, false, None),
+        ] {
+            let message = owner.describe("/data", has_service);
+            assert_eq!(message.split('`').nth(1), expected, "{message}");
         }
-        Ok(())
     }
 }

@@ -163,6 +163,10 @@ pub async fn stop(all: Option<StopArgs>, parse: ParseService) -> Result<()> {
 
 /// Runs `rkube uninstall`.
 pub async fn uninstall(delete_data: bool, args: StopArgs, parse: ParseService) -> Result<()> {
+    ensure!(
+        !delete_data || systemd::role().is_some(),
+        "rkube is not installed here; `rkube cleanup --delete-data --yes` deletes the data that an earlier installation has left"
+    );
     let service = Service::installed(parse)?;
     systemctl(&["disable", "rkube"])?;
     service.cleanup(args)?.run(delete_data).await?;
