@@ -4,13 +4,13 @@ use super::call::{call, perform, switch, switch_without_waiting};
 use super::{claim_name, deleted, effect, get};
 use futures::future::join_all;
 use rkube_api::extensions::compose;
-use rkube_api::kinds::CLAIM;
+use rkube_api::kinds::{CLAIM, NAMESPACE};
 use rkube_api::object;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result, found};
 use rkube_wire::volumes::deleted::{Deleted, Listing};
 use rkube_wire::volumes::{Action, Backup, Row, Source, Status, Template, Unclaimed};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]
 pub struct RestoreArgs {
@@ -236,8 +236,26 @@ async fn create(
             "there is no claim {name} in the namespace {namespace}, and its backup does not describe it; create it again first"
         ))
     })?;
-    ctx.http().await?.post(&CLAIM.collection(namespace), &template.claim(name)).await?;
+    let http = ctx.http().await?;
+    let claims = CLAIM.collection(namespace);
+    let claim = template.claim(name);
+    // The namespace may be newer than the objects of a restored cluster too.
+    let lacks_namespace = found(http.post(&claims, &claim).await)?.is_none();
+    if lacks_namespace {
+        create_namespace(ctx, namespace).await?;
+        http.post(&claims, &claim).await?;
+    }
     ctx.io.line(format!("persistentvolumeclaim/{name} created"));
+    Ok(())
+}
+
+async fn create_namespace(ctx: &Context, name: &str) -> Result<()> {
+    let namespace = NAMESPACE.typed(json!({"metadata": {"name": name}}));
+    match ctx.http().await?.post(&NAMESPACE.collection(""), &namespace).await {
+        Ok(_) => ctx.io.line(format!("namespace/{name} created")),
+        Err(error) if error.is_already_exists() => {}
+        Err(error) => return Err(error),
+    }
     Ok(())
 }
 
@@ -326,4 +344,43 @@ async fn report_unclaimed(ctx: &Context, within: &str) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::client::Body;
+    use rkube_cli::client::Http;
+    use rkube_cli::io::Io;
+    use std::sync::{Arc, Mutex};
+
+    #[tokio::test]
+    async fn missing_namespace_is_created_once() {
+        let namespaces = NAMESPACE.collection("");
+        let claims = CLAIM.collection("wiki");
+        let created = Arc::new(Mutex::new(Vec::new()));
+        let log = created.clone();
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let mut created = log.lock().unwrap();
+            let path = request.uri().path().to_owned();
+            let lacks_namespace = created.is_empty() && path != NAMESPACE.collection("");
+            let (code, body) = if lacks_namespace {
+                (404, json!({"kind": "Status", "reason": "NotFound", "code": 404}))
+            } else {
+                created.push(path);
+                (201, json!({}))
+            };
+            let body = Body::from(body.to_string().into_bytes());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        let (io, ..) = Io::memory("");
+        let http = Http::new(kube::Client::new(service, "default"), io.clone(), "https://test");
+        let ctx = Context::with_http(Default::default(), io, http);
+        let size = "1Gi".into();
+        let template = Template { class: "local".into(), size, access_modes: vec![], group: None };
+        for claim in ["pages", "uploads"] {
+            create(&ctx, "wiki", claim, Some(&template)).await.unwrap();
+        }
+        assert_eq!(*created.lock().unwrap(), [namespaces, claims.clone(), claims]);
+    }
 }
