@@ -3,15 +3,17 @@
 use crate::backup::{self, status_at};
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
+use crate::member::ConnectError;
 use crate::metrics::ClaimMetrics;
+use crate::node::Node;
 use crate::{coverage, settings, verify};
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{self as core, PersistentVolume, PersistentVolumeClaim, Secret};
 use rkube_api::claims::{LOCAL_NODE, volume_name};
 use rkube_api::cron::Schedule;
-use rkube_api::object::typed::annotation;
+use rkube_api::object::typed::{annotation, is_node_ready};
 use rkube_runtime::{
     ActError, Caches, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
 };
@@ -28,6 +30,9 @@ const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
 pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
 /// The wall clock may jump, and timers stop while a laptop sleeps.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
+/// How long work that is due waits for its node, which starts after its member, or may be rebooting.
+const NODE_START_TIMEOUT: Duration = Duration::from_secs(120);
+const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Scheduler {
     cluster: Cluster,
@@ -42,6 +47,27 @@ struct Scheduler {
 impl Drop for Scheduler {
     fn drop(&mut self) {
         self.claim_metrics.clear();
+    }
+}
+
+impl Scheduler {
+    /// Returns once the node accepts tasks, or after the timeout. The work then reports why the node does not.
+    async fn wait_for_node(&self, name: &str) {
+        let start = async {
+            while self.may_be_starting(name).await {
+                tokio::time::sleep(NODE_POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(NODE_START_TIMEOUT, start).await;
+    }
+
+    /// A Node that was ready before a restart stays so, although its agent does not listen yet.
+    async fn may_be_starting(&self, name: &str) -> bool {
+        let Some(node) = self.caches.store::<core::Node>().named("", name) else { return false };
+        if !is_node_ready(&node) {
+            return true;
+        }
+        matches!(Node::connect(&self.cluster, name).await, Err(ConnectError::Failed(_)))
     }
 }
 
@@ -225,7 +251,11 @@ impl Controller for Scheduler {
         })
     }
 
-    async fn act(&self, _node: &String, view: &View, action: Action) -> Result<(), ActError> {
+    async fn act(&self, node: &String, view: &View, action: Action) -> Result<(), ActError> {
+        let needs_node = !matches!(action, Action::UpdateStatus(_));
+        if needs_node {
+            self.wait_for_node(node).await;
+        }
         let now = Timestamp::now();
         match action {
             Action::UpdateStatus(index) => {

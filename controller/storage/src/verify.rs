@@ -14,6 +14,7 @@ use anyhow::{Context, Error, Result, bail, ensure};
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use rkube_runtime::EventType;
+use rkube_streaming::link::Lost;
 use rkube_wire::volumes::settings::Settings;
 use rkube_wire::volumes::tasks::{Snapshot, Task, Verdict};
 use rkube_wire::volumes::{Backup, Status, Verification};
@@ -116,11 +117,20 @@ pub async fn read_next_part(
     let read = async {
         let repository = catalog.repository(name, ClaimId::of(local.claim).uid);
         let task = Task::ReadData { repository, part, parts: Verification::PARTS };
-        run(cluster, local, &mut catalog.connect(name).await?, task).await
+        // Without a connection to a node, nothing is known about the backups.
+        let Ok(mut node) = catalog.connect(name).await else { return Err(Lost.into()) };
+        run(cluster, local, &mut node, task).await
     };
+    let retry_delay = interval.min(MAX_RETRY_DELAY);
     let cause = match read.await {
         Ok(Verdict::Passed(_)) => None,
         Ok(Verdict::Failed(cause)) => Some(cause),
+        Err(error) if error.is::<Lost>() => {
+            tracing::warn!(claim = name, "failed to reach a node for a verification, will retry");
+            let due = Timestamp::now().checked_add(retry_delay)?;
+            let postpone = |status: &mut Status| status.verification.due = Some(due);
+            return update_status(cluster, &catalog.settings, local.claim, postpone).await;
+        }
         Err(error) => Some(describe(&error)),
     };
     let failure = cause.map(|cause| {
@@ -133,7 +143,7 @@ pub async fn read_next_part(
         cluster.event(local.claim, EventType::Warning, "VerificationFailed", failure);
     }
     let now = Timestamp::now();
-    let delay = if failure.is_some() { interval.min(MAX_RETRY_DELAY) } else { interval };
+    let delay = if failure.is_some() { retry_delay } else { interval };
     let due = now.checked_add(delay)?;
     let record = |status: &mut Status| {
         let verification = &mut status.verification;

@@ -58,8 +58,10 @@ pub enum Machine {
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub volumes: Vec<Observed>,
-    /// The node that all should have as their standby. Without one, each keeps its own.
+    /// The node that all should have as their standby. Without one, each keeps its own, unless that was removed.
     pub desired_standby: Option<String>,
+    /// Whether the Node of the present standby was deleted.
+    pub is_standby_removed: bool,
     /// Whether the primary's node is marked as unreachable, and fails the standby's probes.
     pub fails_probes: bool,
     /// Needed if [`View::is_primary_silent`].
@@ -139,7 +141,8 @@ impl Observed {
     /// The roles that suit a primary which works.
     fn next_roles(&self, primary: &Report, view: &View) -> Roles {
         let roles = &self.roles;
-        let desired_standby = view.desired_standby.as_deref().or(roles.standby.as_deref());
+        let own_standby = if view.is_standby_removed { None } else { roles.standby.as_deref() };
+        let desired_standby = view.desired_standby.as_deref().or(own_standby);
         let keeps_standby = desired_standby == roles.standby.as_deref();
         // Only a new epoch opens a standby that an aborted promotion has sealed.
         let is_sealed = self.standby().is_some_and(|standby| standby.sealed);

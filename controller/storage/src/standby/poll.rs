@@ -246,11 +246,12 @@ impl Poller<'_> {
     fn view_of(&self, inventory: &Inventory, group: &Group, volumes: Vec<Observed>) -> View {
         let tied = inventory.tied(group.first().local.name());
         let standby = group.standby();
+        let mut is_standby_removed = standby.is_some_and(|node| !inventory.has_node(node));
         let mut obstacle = standby.and_then(|node| placement::obstacle(inventory, &tied, node));
         let is_useless =
             obstacle.is_some() || volumes.iter().any(|volume| volume.trouble().is_some());
         let needs_new_standby = match standby {
-            Some(node) => self.is_given_up(group, node, is_useless) || !inventory.has_node(node),
+            Some(node) => self.is_given_up(group, node, is_useless) || is_standby_removed,
             None => true,
         };
         let mut desired_standby = standby.map(String::from);
@@ -258,6 +259,7 @@ impl Poller<'_> {
             match choice::new_standby(inventory, group, &tied, &volumes) {
                 Ok(node) => desired_standby = Some(node),
                 Err(error) if standby.is_none() => obstacle = Some(error.to_string()),
+                Err(_) if is_standby_removed => desired_standby = None,
                 // The present standby may recover, and its trouble is reported.
                 Err(_) => {}
             }
@@ -265,11 +267,13 @@ impl Poller<'_> {
         // A move makes its target the standby.
         if group.locals().any(|local| is_held_by(local.volume, MOVE)) {
             desired_standby = None;
+            is_standby_removed = false;
         }
         let pinned = choice::why_pinned(inventory, &tied);
         View {
             volumes,
             desired_standby,
+            is_standby_removed,
             fails_probes: fails_probes(inventory, group),
             machine: Machine::Unknown,
             shared_volume: choice::shared_volume(inventory, &tied),

@@ -5,6 +5,7 @@ mod coverage;
 mod deletion;
 mod disk;
 mod faults;
+mod missing_nodes;
 mod nodes;
 mod placement;
 mod publication;
