@@ -305,11 +305,12 @@ vms: vms-image
 test-vms: vms-image
 	tests/vms/run.sh test
 	tests/vms/run.sh tutorial
+	tests/vms/run.sh maintenance
 	tests/vms/run.sh small
 
 ## Test cgroup v2 and AppArmor on one VM with containerd 1.7 and 2, rkube-managed and stock. SETUPS selects a subset
 test-node: vms-image
-	tests/vms/extras.sh target/vms/extras
+	tests/debian-packages.sh target/vms/extras forky containerd
 	tests/vms/run.sh node $(SETUPS)
 
 vms-image: images package
@@ -376,7 +377,7 @@ test-containerd-upgrade: packages images $(USERNS_DIR)/bin/containerd
 $(USERNS_DIR)/bin/containerd:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs runc from conda-forge." >&2; exit 1; }
 	micromamba create --yes --prefix $(abspath $(USERNS_DIR)) --override-channels --channel conda-forge runc=1.4
-	tests/vms/extras.sh $(USERNS_DIR)/debs
+	tests/debian-packages.sh $(USERNS_DIR)/debs forky containerd
 	dpkg-deb --fsys-tarfile $(USERNS_DIR)/debs/containerd.deb | tar -x -C $(USERNS_DIR) --strip-components=2 ./usr/bin
 
 ## Run upstream's e2e suite against `rkube up`. E2E is the path of its binary. See CONTRIBUTING.md

@@ -1,13 +1,13 @@
 #!/bin/sh
-# Builds the boot disk for the VMs of `make vms` in the given directory: a minimal Debian with systemd and the
-# dependencies of the rkube package. It deliberately uses a different release from most build hosts, and NSS
+# Builds the boot disk for the VMs of `make vms` in the given directory: a minimal Debian with systemd, AppArmor and
+# the dependencies of the rkube package. It deliberately uses a different release from most build hosts, and NSS
 # modules that a static binary cannot load.
 set -eu
 out=${1:?usage: build.sh DIRECTORY}
 release=${RELEASE:-trixie}
 packages="linux-image-cloud-$(dpkg --print-architecture) systemd-sysv udev dbus openssh-server libnss-myhostname
     containerd runc crun containernetworking-plugins nftables iptables iproute2 e2fsprogs procps curl restic
-    btrfs-progs sudo"
+    btrfs-progs sudo apparmor"
 
 stamp=$({ cat "$0"; echo "$release"; } | sha256sum)
 [ "$(cat "$out/.made-by" 2>/dev/null)" = "$stamp" ] && exit

@@ -1,5 +1,5 @@
 # Makes this namespace the tutorial's laptop, which also stands for the CA, the bucket, Docker Hub and ntfy. Sourced by
-# tutorial.sh and small.sh, which write $work/ssh_config.
+# tutorial.sh, maintenance.sh and small.sh, which write $work/ssh_config.
 
 cd "$work"
 mkdir -p home/.ssh store/bucket checkout/manifests

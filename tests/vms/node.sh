@@ -132,6 +132,13 @@ apparmor() {
     within 90 field_matches confined '..waiting.message' 'profile not found missing'
 }
 
+signals() {
+    log "the processes of a container without new privileges can signal each other"
+    pod hardened "$(container c 'securityContext: {allowPrivilegeEscalation: false}' 'sleep 99 & kill $!; echo signalled')"
+    within 180 eval 'rkubectl logs hardened | grep -x signalled'
+    rkubectl exec hardened -- sh -c 'sleep 99 & kill $!'
+}
+
 uninstall() {
     log "uninstall removes all pod processes, cgroups and containers"
     rkube uninstall --delete-data
@@ -142,8 +149,7 @@ uninstall() {
 
 prepare() {
     dpkg -i rkube_*.deb
-    # Unpack only: installing the package would compile about a hundred profiles.
-    dpkg-deb --fsys-tarfile apparmor.deb | tar -x -C / --keep-directory-symlink
+    grep '^crun ' /sys/kernel/security/apparmor/profiles
     apparmor_parser --replace <<<'profile trial flags=(attach_disconnected) { file, signal, unix, deny /denied w, }'
 }
 
@@ -153,5 +159,5 @@ log "booted"
 prepare
 for setup in ${*:-own-1 stock-1 own-2 stock-2}; do
     log "$setup"
-    for step in set_up nri limits usage resize nested apparmor uninstall; do $step "$setup"; done
+    for step in set_up nri limits usage resize nested apparmor signals uninstall; do $step "$setup"; done
 done

@@ -5,6 +5,7 @@
 # run.sh standby          runs only the tests of standby volumes
 # run.sh disaster         runs only the backup of a site, and its recovery on new machines
 # run.sh tutorial         runs the tutorial and the other `rkubectl cluster` commands
+# run.sh maintenance      reboots the machines under requests, and recovers from the loss of two
 # run.sh small            runs the tutorial's site with a build and a backup on one VM with 512 MB
 # run.sh node [SETUP...]  runs node.sh on one VM with the given runtime setups (default: all)
 # Set VM_ACCEL=kvm for faster runs on a host that supports KVM.
@@ -14,7 +15,7 @@ image=$root/target/vms/image
 work=$root/target/vms/run
 static=$root/target/static/$(dpkg --print-architecture)
 laptop=192.168.77.1
-if [ "${1:?play, ssh, test, standby, disaster, tutorial, small or node}" = ssh ]; then
+if [ "${1:?play, ssh, test, standby, disaster, tutorial, maintenance, small or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The VMs can reach only each other, and terminate with this process.
@@ -112,8 +113,8 @@ boot_all() {
 }
 wire a b c
 boot_all
-if [ "$1" = tutorial ]; then
-    . "$root/tests/vms/tutorial.sh"
+if [[ $1 = tutorial || $1 = maintenance ]]; then
+    . "$root/tests/vms/$1.sh"
     log "passed"
     exit
 fi

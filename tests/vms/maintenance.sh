@@ -1,0 +1,86 @@
+# Reboots all machines under requests. Then two are lost, and the site continues on the third. Sourced by run.sh. The
+# machines have no rkube yet.
+
+. "$root/tests/vms/laptop.sh"
+for machine in a b c; do use_laptop $machine; done
+cp ssh ssh_config
+skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/database_1" docker://$laptop:5000/library/database
+run_on_laptop tutorial '/laptop. rkubectl cluster create/,/accept-terms/'
+run_on_laptop tutorial '/laptop. export AWS_/,/notify add/'
+
+log "a replicated site, and PostgreSQL on a volume with a standby copy"
+cat >compose.yaml <<'END'
+name: shop
+services:
+  web:
+    image: busybox
+    restart: always
+    deploy: {replicas: 2}
+    healthcheck: {test: [CMD, wget, -qO-, "http://localhost:8080/"], interval: 10s, timeout: 20s}
+    x-rkube: {domains: [shop.example.com], port: 8080}
+  db:
+    image: database
+    restart: always
+    hostname: db-0
+    entrypoint: [sh, -c, 'chown 999 /data && exec start-stop-daemon -S -c postgres -x /bin/database']
+    stop_signal: SIGINT
+    environment: {PGUSER: postgres, PGPASSWORD: secret, PGHOST: /tmp}
+    ports: ["5432:5432"]
+    volumes: [data:/data]
+volumes:
+  data:
+    x-rkube: {class: standby, size: 300Mi}
+END
+rkubectl compose up --wait
+
+# Both clients try the next machine if they cannot connect, as those of a name with three addresses do.
+addresses=$(address a),$(address b),$(address c)
+visit() { command curl -fsS --cacert root.pem --resolve "shop.example.com:443:$addresses" --connect-timeout 20 -m 60 https://shop.example.com/; }
+sql() { PGPASSWORD=secret PGCONNECT_TIMEOUT=5 timeout 30 psql -h "$addresses" -U postgres -Atqc "$1"; }
+now_ms() { date +%s%3N; }
+standby_status() {
+    rkubectl get -n shop pvc data -o jsonpath='{.metadata.annotations.rkube\.dev/standby-status\.v1}' | jq -er "$1"
+}
+has_copy_after() { [ "$(standby_status .state)" = protected ] && (($(date -d "$(standby_status .copiedAt)" +%s%3N) > $1)); }
+has_committed_after() { (($(tail -n 1 acknowledged) > $1)); }
+boot_ids() { for machine in a b c; do on $machine cat /proc/sys/kernel/random/boot_id; done | sort; }
+alerts() { jq -r 'select(.path == "/alerts") | .body' requests; }
+has_all_commits() {
+    sql 'select id from acks order by id' >present
+    ! comm -23 acknowledged present | grep .
+}
+
+within 600 visit
+within 600 sql 'create table acks(id bigint primary key)'
+within 600 has_copy_after 0
+rkubectl cluster backup --now
+
+log "all machines reboot"
+touch acknowledged
+while sleep 0.5; do id=$(now_ms); ! sql "insert into acks values($id)" 2>/dev/null || echo "$id" >>acknowledged; done &
+clients=$!
+while sleep 0.5; do visit >>visited 2>>failed || date >>failed; done &
+clients+=" $!"
+boot_ids >boot_ids
+alerts >alerts
+rkubectl cluster reboot --yes --run 'touch /updated'
+within 120 has_committed_after "$(now_ms)"
+kill $clients
+echo "$(wc -l <visited) requests, $(wc -l <acknowledged) commits"
+echo "the longest pauses of the commits, in s: $(awk 'NR > 1 { print ($1 - last) / 1000 } { last = $1 }' acknowledged | sort -rn | head -4 | xargs)"
+diff /dev/null failed
+has_all_commits
+[ -z "$(boot_ids | comm -12 - boot_ids)" ]
+for machine in a b c; do on $machine test -e /updated; done
+alerts | diff alerts -
+
+within 300 has_copy_after "$(now_ms)"
+survivor=$(standby_status .node)
+log "only $survivor remains, which has the standby copy"
+for machine in $(echo a b c | tr -d "$survivor"); do power_off "$machine"; done
+addresses=$(address "$survivor")
+within 300 eval 'rkubectl why -A | grep "rkubectl cluster recover"'
+rkubectl cluster recover "$survivor" --yes
+[ "$(rkubectl get nodes -o name)" = "node/$survivor" ]
+within 120 visit
+within 120 has_all_commits
