@@ -18,7 +18,7 @@ pub const TESTS: &[Test] = &[
         by_hand,
     ),
     (
-        "sticky, guarded and self-proxied sites share the nodes through an update and a failure",
+        "sticky, guarded and self-proxied sites outlast an update and a failure (make soak NAME=waits)",
         side_by_side,
     ),
 ];

@@ -8,7 +8,10 @@ use rkube_testing::traffic::Traffic;
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
-    ("start-first fails no request, also when the new version fails", start_first),
+    (
+        "start-first fails no request, also when the new version fails (make soak NAME=waits)",
+        start_first,
+    ),
     ("a failed stop-first update is rolled back", stop_first),
 ];
 

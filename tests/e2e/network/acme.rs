@@ -15,7 +15,7 @@ pub const TESTS: &[StandaloneTest] = &[
     ("certificates are issued, failures explained, and limits kept across a restart", issuance),
     ("renewals survive the leader's death, and no handshake fails (make soak NAME=waits)", renewal),
     (
-        "wildcards are issued through BIND while port 80 is closed, and wrong settings explained",
+        "wildcards are issued through BIND, and wrong settings explained (make soak NAME=waits)",
         through_dns,
     ),
 ];

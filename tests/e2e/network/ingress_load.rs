@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
     ("no_request_fails_during_a_rolling_update", rolling_update),
-    ("no_request_fails_during_twenty_updates_and_a_drain", many_updates),
+    ("no_request_fails_during_twenty_updates_and_a_drain (make soak NAME=waits)", many_updates),
     ("stop_signal_waits_for_late_and_unread_requests", late_requests),
     ("no_request_fails_when_a_node_is_killed", killed_node),
 ];

@@ -9,7 +9,7 @@ use crate::run::eventually;
 use crate::support::machine::Machine;
 
 pub const TESTS: &[StandaloneTest] =
-    &[("site_survives_shortages_of_memory_and_disk_space", shortages)];
+    &[("site_survives_shortages_of_memory_and_disk_space (make soak NAME=waits)", shortages)];
 
 const COMPOSE: &str = "name: site
 services:

@@ -6,7 +6,8 @@ use crate::cluster::Cluster;
 use crate::run::eventually;
 use std::panic::resume_unwind;
 
-pub const TESTS: &[Test] = &[("each_workload_kind_completes_its_lifecycle", all)];
+pub const TESTS: &[Test] =
+    &[("each_workload_kind_completes_its_lifecycle (make soak NAME=waits)", all)];
 
 fn all(cluster: &Cluster) {
     let lives = [stateful_set, daemon_set, indexed_job, cron_job, autoscaler];

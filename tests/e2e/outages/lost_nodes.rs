@@ -7,7 +7,7 @@ use crate::run::eventually;
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
-    ("updates_and_jobs_complete_once_a_lost_node_is_back", comes_back),
+    ("updates_and_jobs_complete_once_a_lost_node_is_back (make soak NAME=waits)", comes_back),
     ("updates_and_jobs_complete_once_a_lost_node_is_out_of_service", out_of_service),
 ];
 

@@ -156,16 +156,21 @@ has_site() {
     is "$(sha256sum <site/large)" "$(in_shop 'sha256sum </large')"
 }
 
+prepare_laptop() {
+    become_laptop
+    k cluster kubeconfig a
+    mkdir foreign
+    touch foreign/rkube-20200101T000000Z-cluster-0a1b2c3d-manual.backup
+}
+
 # The machine x is the spare one.
 rehearses() {
     become_laptop
-    k cluster kubeconfig a
     rejects 'a: rkube is installed here. A rehearsal needs spare machines' restore x a --rehearse
     echo 'another passphrase' >wrong
     rejects 'the passphrase is wrong' k cluster restore "$RKUBE_BACKUP_TO" x --passphrase-file wrong --package package
     rejects 'no such backup' restore x --from typo
-    mkdir mixed foreign
-    touch foreign/rkube-20200101T000000Z-cluster-0a1b2c3d-manual.backup
+    mkdir mixed
     cp foreign/* store/bucket/site/*-manual.backup mixed
     rejects 'from rkube-.* .cluster [0-9a-f]{8}, which had the nodes a, b, c' \
         k cluster restore "$PWD/mixed" x --passphrase-file passphrase --package package
@@ -180,7 +185,7 @@ rehearses() {
     cp intact "$part"
     files_in_location >before
     rejects 'the volume default/cache: the claim has no backup' restore x=10.8.0.120 --rehearse
-    reports '^  the image docker.io/library/shop-db:latest$' 'the volume shop/data, from backup [0-9a-f]{8} of 20' \
+    reports '^  the image docker.io/library/shop-db:latest of namespace shop$' 'the volume shop/data, from backup [0-9a-f]{8} of 20' \
         'the volume shop/log, from backup' 'the volume default/later: its claim was deleted, or is newer' \
         'the targets of notifications' 'the settings of ACME' 'label zone=home of node a' \
         'the pod default/bare: it has no controller' 'the Job default/mailing: it was unfinished' \

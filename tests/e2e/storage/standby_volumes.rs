@@ -27,7 +27,7 @@ pub const LEDGER: MachinesTests = MachinesTests {
         ("a_node_without_a_role_is_rejected", node_without_a_role),
         ("an_unreachable_standby_does_not_stop_the_primary", unreachable_standby),
         ("a_lost_standby_is_replaced (make soak NAME=standby)", lost_standby),
-        ("the_user_can_promote_a_copy", manual_promotion),
+        ("the_user_can_promote_a_copy (make soak NAME=standby)", manual_promotion),
     ],
 };
 
