@@ -35,7 +35,7 @@ fn site() {
         step(&machines, name, &format!("serve_rebootable {name}"));
         rebooted.push(name);
     }
-    on_a(&machines, "is_whole");
+    on_a(&machines, "is_whole; has_all_commits");
     rebooted.sort_unstable();
     assert_eq!(rebooted, ['b', 'c']);
     for traffic in traffic {

@@ -21,16 +21,46 @@ deploy() {
     k exec "deploy/$1" -- sh -c "echo $1 >/data/text; sync"
 }
 
-# All three services start on b.
+# The client, on a, logs the time of each acknowledged commit.
+start_database() {
+    load_database_image a b c
+    claim pg standby 300Mi
+    container='name: c, image: "registry.rkube.local/database:1",
+        env: [{name: PGUSER, value: postgres}, {name: PGPASSWORD, value: secret}, {name: PGCONNECT_TIMEOUT, value: "2"}]'
+    client='until psql -h pg -qc "create table acks(id bigint default extract(epoch from clock_timestamp()) * 1000)"; do sleep 1; done
+        while sleep 0.1; do psql -h pg -Atqc "insert into acks default values returning id"; done'
+    k create service clusterip pg --tcp=5432
+    k create -f - <<END
+{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: pg}, spec: {selector: {matchLabels: {app: pg}}, template: {
+  metadata: {labels: {app: pg}}, spec: {securityContext: {runAsUser: 999}, volumes: [{name: data, persistentVolumeClaim: {claimName: pg}}],
+    containers: [{$container, volumeMounts: [{name: data, mountPath: /data}]}]}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: client}, spec: {nodeName: a,
+  containers: [{$container, command: [sh, -c, $(echo "exec 2>/dev/null; $client" | jq -Rs .)]}]}}
+END
+    retry 'k logs client | grep .'
+}
+
+has_all_commits() {
+    retry "[ \$(k logs client --tail=1) -gt $(date +%s%3N) ]"
+    k logs client >acknowledged
+    k exec client -- psql -h pg -Atc 'select id from acks order by id' >present
+    is '' "$(comm -23 acknowledged present)"
+    pauses=$(awk 'NR > 1 { print ($1 - last) / 1000 } { last = $1 }' acknowledged | sort -rn | head -3 | xargs)
+    echo "note: the longest pauses of PostgreSQL, in s: $pauses" >&2
+}
+
+# All services start on b.
 start_site() {
     k cordon a c
+    start_database
     claim orders standby 20Mi
     claim notes local 20Mi
     deploy shop 'persistentVolumeClaim: {claimName: orders}'
     deploy wiki 'persistentVolumeClaim: {claimName: notes}'
     deploy cache 'emptyDir: {}'
     k uncordon a c
-    retry 'volume list | grep -E "^orders .* [ac], [0-9]+s old"'
+    for one in orders pg; do retry "volume list | grep -E '^$one .* [ac], [0-9]+s old'"; done
 }
 
 stops_at_a_failure() {
