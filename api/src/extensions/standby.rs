@@ -127,7 +127,7 @@ impl Roles {
         }
     }
 
-    /// `None` for a volume without standby copies. Validation rejects an annotation that does not parse, and its removal.
+    /// `None` for a volume without standby copies. Validation rejects an annotation that does not parse.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         serde_json::from_str(annotation(&volume.metadata, ROLES)).ok()
     }

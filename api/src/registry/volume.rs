@@ -156,13 +156,15 @@ fn check_standby_epoch(errors: &mut ErrorList, new: &Value, old: &Value) {
     let Some(Ok(stored)) = standby_roles(old) else { return };
     let path = ANNOTATIONS.key(ROLES);
     match standby_roles(new) {
-        None => errors.forbidden(&path, "may not be removed"),
+        None if stored.standby.is_some() => {
+            errors.forbidden(&path, "may not be removed while the volume has a standby");
+        }
         Some(Ok(roles)) if roles.epoch < stored.epoch => {
             let detail =
                 format!("the epoch may not decrease from {} to {}", stored.epoch, roles.epoch);
             errors.forbidden(&path, detail);
         }
-        Some(_) => {}
+        _ => {}
     }
 }
 

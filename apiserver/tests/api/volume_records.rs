@@ -12,7 +12,7 @@ const MERGE: &str = "application/merge-patch+json";
 
 fn roles(epoch: u64) -> Value {
     let policy = Policy { interval_seconds: 60, automatic: true, max_data_loss_seconds: 300 };
-    Roles { epoch, ..Roles::new("a", policy) }.text().into()
+    Roles { epoch, standby: Some("b".into()), ..Roles::new("a", policy) }.text().into()
 }
 
 fn annotate(key: &str, value: &Value) -> Value {

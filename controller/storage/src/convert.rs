@@ -1,16 +1,18 @@
 //! Gives a claim another built-in class, by copying its volume into one of that class on the same node.
 //!
-//! The data switches first, and the objects follow while the pods are still stopped. If the operation ends in between, the
-//! volume works as a plain one, and the command can be repeated.
+//! While the pods are stopped, the volume first loses any roles. Then the data switches, and the objects follow. If the
+//! operation ends in between, the volume works as a plain one, and the command can be repeated.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, update};
 use crate::copier::Copier;
 use crate::inventory::{Inventory, LocalClaim};
 use crate::node::Node;
 use crate::operation::Outcome;
+use crate::standby::status;
 use crate::switch::Switch;
 use crate::{placement, replacement};
 use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use rkube_api::claims::{self, CONVERTED_TO, LOCAL_PROVISIONER, OLD_CLASS};
@@ -75,13 +77,18 @@ pub async fn set_class(
     };
     let is_replicated = local.roles().is_some();
     let needs_standby = conversion.policy.is_some();
-    ensure!(
-        needs_standby || !is_replicated,
-        "a volume with a standby copy cannot become a plain one; {BY_HAND}"
-    );
+    let ends_replication = is_replicated && !needs_standby;
+    if ends_replication {
+        check_single_copy(inventory, local.volume)?;
+        let status = status::refreshed(cluster, inventory, local).await;
+        ensure!(
+            status.diverged.is_empty(),
+            "it has writes that a failover has set aside; see `rkubectl why pvc/{name}`"
+        );
+    }
     let has_class =
         claims::class_of_volume(local.volume) == class && is_replicated == needs_standby;
-    let needs_copy = !is_replicated && !has_class;
+    let needs_copy = ends_replication || (!is_replicated && !has_class);
     ensure!(
         needs_copy || conversion.size == present_size,
         "its size cannot change in this way; to expand the volume, raise the claim's request"
@@ -100,6 +107,16 @@ pub async fn set_class(
     let done = format!("has the class {class}");
     cluster.event(local.claim, EventType::Normal, "Converted", &done);
     Ok(vec![format!("persistentvolumeclaim/{name} {done}{remark}")])
+}
+
+/// Without roles, nothing would fence or delete the copy on another node. The roles also list former holders that were removed.
+fn check_single_copy(inventory: &Inventory, volume: &PersistentVolume) -> Result<()> {
+    let Some(roles) = Roles::of(volume) else { return Ok(()) };
+    let former = roles.former.iter().find(|node| inventory.has_node(node));
+    match roles.standby.as_ref().or(former) {
+        Some(node) => bail!("it cannot become a plain one while node {node} has a copy; {BY_HAND}"),
+        None => Ok(()),
+    }
 }
 
 impl Conversion<'_> {
@@ -125,6 +142,9 @@ impl Conversion<'_> {
         let work = async {
             copier.target.run::<()>(self.preparation().await?).await?;
             copier.run(&switch).await?;
+            if self.policy.is_none() {
+                self.remove_roles(inventory).await?;
+            }
             let mut remarks =
                 switch.commit(&mut copier.target, BTreeMap::new(), Outcome::Moved).await?;
             self.update_objects()
@@ -133,6 +153,16 @@ impl Conversion<'_> {
             Ok(remarks.remove(0))
         };
         switch.run(node, work).await
+    }
+
+    /// The leader may have chosen a standby before the switch held the volume.
+    async fn remove_roles(&self, inventory: &Inventory) -> Result<()> {
+        let removal = |volume: &PersistentVolume| {
+            check_single_copy(inventory, volume)?;
+            Ok(Roles::of(volume).map(|_| json!({"metadata": {"annotations": {ROLES: null}}})))
+        };
+        update(&self.cluster.volumes(), &self.local.volume_name(), removal).await?;
+        Ok(())
     }
 
     /// The image of a volume with a standby copy would also take files that leave no space for its snapshots.
@@ -160,7 +190,7 @@ impl Conversion<'_> {
         }
         let limit = if self.is_unlimited { None } else { Some(bytes) };
         let has_small_blocks = replacement::has_small_blocks(self.cluster, self.local).await?;
-        Ok(replacement::prepare(self.local, limit, has_small_blocks))
+        Ok(replacement::prepare_plain(self.local, limit, has_small_blocks))
     }
 
     async fn update_claim(&self, params: &PatchParams) -> Result<()> {

@@ -35,12 +35,17 @@ pub async fn has_small_blocks(cluster: &Cluster, local: LocalClaim<'_>) -> Resul
 
 /// The task that creates an empty replacement. `had_small_blocks` describes the volume whose files it gets.
 pub fn prepare(local: LocalClaim, limit: Option<u64>, had_small_blocks: bool) -> Task {
-    let volume = local.volume_name();
     if let Some(bytes) = limit
         && local.roles().is_some()
     {
-        return Task::PrepareReplicated { volume, bytes };
+        return Task::PrepareReplicated { volume: local.volume_name(), bytes };
     }
+    prepare_plain(local, limit, had_small_blocks)
+}
+
+/// Like [`prepare`], for a replacement that will have no standby copy.
+pub fn prepare_plain(local: LocalClaim, limit: Option<u64>, had_small_blocks: bool) -> Task {
+    let volume = local.volume_name();
     let would_get_large_blocks = limit.is_some_and(|bytes| bytes >= SMALL_BLOCKS_BELOW_BYTES);
     let small_blocks = had_small_blocks && would_get_large_blocks;
     Task::Prepare { volume, bytes: limit, small_blocks }

@@ -18,4 +18,5 @@ fn site() {
     machines.power_off('b');
     machines.power_off('c');
     on_a(&machines, "recovers");
+    on_a(&machines, "gives_up_standby");
 }

@@ -61,3 +61,12 @@ recovers() {
     prints 'the control plane, with the one member a' k cluster recover a --yes
     is newer "$(get notes)"
 }
+
+# No other machine is left for a copy.
+gives_up_standby() {
+    retry 'volume set-class orders local --yes'
+    retry 'k exec deploy/shop -- grep second /orders/text'
+    retry 'grep -x {} "$RKUBE_DATA_DIR/agent/standby-1.json"'
+    retry 'k get pvc orders -o yaml >claim && ! grep standby-status claim'
+    prints '^orders +a ' volume list
+}

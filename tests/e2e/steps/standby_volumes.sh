@@ -103,7 +103,7 @@ volumes: {data: {x-rkube: {class: fast, size: 100Mi}}}' >compose.yaml
 protected_claims() {
     sed 's/class: fast/class: local/' compose.yaml >other.yaml
     rejects 'has the class fast instead of local' site -f other.yaml up -d
-    rejects 'cannot become a plain one' volume set-class site_data local --yes
+    rejects 'cannot become a plain one while node b has a copy' volume set-class site_data local --yes
 
     volume backup pg 2>&1 | tee printed
     is '' "$(grep paused printed)"

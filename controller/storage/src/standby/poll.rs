@@ -22,6 +22,7 @@ use rkube_api::extensions::reachability::reported_by;
 use rkube_api::extensions::standby::{Policy, ROLES};
 use rkube_runtime::{Caches, Change, EventType};
 use rkube_standby::decide::{Action, Machine, Observed, View, decide};
+use rkube_wire::volumes::standby::STATUS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -144,7 +145,8 @@ impl Poller<'_> {
             let Some(volume) = volumes.named("", volume_name(claim)) else { return false };
             let class = class_of_claim(claim).and_then(|name| classes.named("", name));
             let has_policy = class.is_some_and(|class| Policy::of(&class).is_some());
-            has_policy || volume.annotations().contains_key(ROLES)
+            let has_status = claim.annotations().contains_key(STATUS);
+            has_policy || has_status || volume.annotations().contains_key(ROLES)
         })
     }
 

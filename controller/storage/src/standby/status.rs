@@ -1,11 +1,13 @@
 //! Records the state of standby copies on their claims, where users without access to volumes and nodes find it.
 
 use super::group::Group;
-use crate::cluster::{ClaimId, Cluster};
+use crate::cluster::{ClaimId, Cluster, unless_outdated};
 use crate::inventory::{Inventory, LocalClaim, standby_status};
 use crate::operation::is_switching;
 use anyhow::Result;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
 use rkube_runtime::EventType;
 use rkube_standby::decide::{Observed, View, assess};
 use rkube_wire::volumes::standby::{Diverged, Report, STATUS, State, Status};
@@ -123,18 +125,25 @@ pub async fn record(
     update(cluster, claim, change).await
 }
 
-/// Reports the claims whose class has standby copies, but whose volume has none. A member from before that feature
-/// ignores the class's parameters, and provisions a plain volume. An interrupted conversion has the same result.
+/// Updates the claims whose volume has no roles. If the class has standby copies, a conversion was interrupted, or the volume
+/// is older than that feature. Otherwise a status remains from before a conversion.
 pub async fn record_plain_volumes(cluster: &Cluster, inventory: &Inventory) -> Result<()> {
     const MESSAGE: &str = "its volume has no standby copies yet; `rkubectl volume set-class` with its class converts it";
-    for local in inventory.locals() {
-        if inventory.policy(local.claim).is_some() && local.roles().is_none() {
+    for local in inventory.locals().filter(|local| local.roles().is_none()) {
+        if inventory.policy(local.claim).is_some() {
             let change = |status: &mut Status| {
                 status.state = State::Unprotected;
                 status.message = MESSAGE.into();
                 status.primary = local.node().into();
             };
             update(cluster, local.claim, change).await?;
+        } else if local.claim.annotations().contains_key(STATUS) {
+            let version = local.claim.resource_version();
+            let removal =
+                json!({"metadata": {"resourceVersion": version, "annotations": {STATUS: null}}});
+            let claims = cluster.claims(&inventory.namespace);
+            let params = PatchParams::default();
+            unless_outdated(claims.patch(local.name(), &params, &Patch::Merge(removal)).await)?;
         }
     }
     Ok(())

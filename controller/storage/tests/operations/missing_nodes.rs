@@ -94,3 +94,37 @@ async fn removed_standby_is_forgotten_until_another_node_joins() {
     };
     site.lead_during(LEADER_TIMEOUT, steps).await;
 }
+
+#[tokio::test]
+async fn volume_becomes_plain_once_its_standby_is_removed() {
+    let site = Site::start().await;
+    let application = site.application("a").await;
+    application.write("old").await;
+    application.replicate("copied").await;
+    let set_class = async || {
+        let action = Action::SetClass { class: "local".into(), size: None };
+        application.output("data", action).await
+    };
+    let roles =
+        async || Roles::of(&site.volumes().get(&application.volume_name("data")).await.unwrap());
+    let has_status = async || {
+        standby::Status::of(&json!(application.claims().get("data").await.unwrap())).is_some()
+    };
+    let rejection = set_class().await;
+    assert!(rejection.contains("while node b has a copy"), "{rejection}");
+
+    site.node_objects().delete("b", &Default::default()).await.unwrap();
+    let steps = async {
+        while roles().await.unwrap().standby.is_some() || !has_status().await {
+            sleep(POLL_INTERVAL).await;
+        }
+        let output = set_class().await;
+        assert!(output.contains("has the class local; the previous data stays"), "{output}");
+        while has_status().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    site.lead_during(LEADER_TIMEOUT, steps).await;
+    assert_eq!(roles().await, None);
+    assert_eq!(application.read().await, "a:old a:old");
+}

@@ -172,6 +172,14 @@ impl Volumes {
         Ok(Some(Subvolumes(home.join("mount"))))
     }
 
+    /// Whether a volume exists, and has another backend.
+    pub fn is_plain(&self, name: &str) -> Result<bool> {
+        check_name(name)?;
+        self.complete_activation()?;
+        let record = VolumeMetadata::read(&self.dir.join(name))?;
+        Ok(record.is_some_and(|record| record.kept != BackendKind::Btrfs))
+    }
+
     /// Creates a copy that has no data yet, or expands an existing one.
     pub fn put_copy(&self, name: &str, bytes: u64) -> Result<Subvolumes> {
         check_name(name)?;

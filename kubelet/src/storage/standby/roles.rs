@@ -50,6 +50,11 @@ fn record_settlement(entry: &mut Entry, is_primary: bool, result: &Result<()>) {
 
 /// Data is created only for a promotion, so an old snapshot never replaces lost data.
 fn as_primary(context: &Context, volume: &str, replica: &Replica) -> Result<()> {
+    // `volume set-class` removes the roles before it switches the data, so the leader sends none that would end this one.
+    if replica.roles().standby.is_none() && context.volumes.is_plain(volume)? {
+        forget_role(context, volume, replica);
+        return Ok(());
+    }
     let missing = || format!("the data of volume {volume} is not on this node");
     let subvolumes = context.volumes.subvolumes(volume)?.with_context(missing)?;
     if replica.promoting && !subvolumes.has_data()? {
@@ -137,13 +142,18 @@ fn delete_copy(
     }
     ensure!(!context.volumes.is_used(volume)?, "a pod still has the former data mounted");
     context.volumes.remove(volume)?;
+    forget_role(context, volume, replica);
+    Ok(())
+}
+
+/// Keeps a role that has been assigned meanwhile.
+fn forget_role(context: &Context, volume: &str, replica: &Replica) {
     let mut entries = context.replicas.entries();
     let has_same_roles =
         entries.get(volume).is_some_and(|entry| entry.replica.roles() == replica.roles());
     if has_same_roles {
         entries.remove(volume);
     }
-    Ok(())
 }
 
 /// Deletes obsolete snapshots of backups, and notes which data is set aside. A failure must not stop the volume's pods.
