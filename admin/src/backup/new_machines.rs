@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_api::extensions::standby;
 use rkube_api::object::{controller, is_finished, list, name, namespace, text};
 use rkube_apiserver::membership::restoration::Restoration;
-use rkube_wire::backups::{MACHINES, Omission, RESTORING_TAINT};
+use rkube_wire::backups::{MACHINES, Omission, REBOOT, RESTORING_TAINT};
 use rkube_wire::notifications;
 use rkube_wire::silences::{self, Silence};
 use rkube_wire::volumes::settings::{FIELD, Key, Settings};
@@ -68,6 +68,7 @@ impl NewMachines {
         let mut omissions = self.replace_nodes(state)?;
         omissions.extend(self.pods_without_successor(state)?);
         state.remove("configmaps", MACHINES)?;
+        state.remove("configmaps", REBOOT)?;
         if let Some(repositories) = &self.repositories {
             repositories
                 .write_to(state)

@@ -39,7 +39,7 @@ pub const CONFIG_MAP: (&str, &str) = ("kube-system", "rkube-backup-status.v1");
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct Status {
-    /// The time of the next attempt.
+    /// When the next backup is due. While attempts fail, it is the time at which the first of them was due.
     pub due: Timestamp,
     /// Why the last attempt failed.
     pub failure: Option<String>,
@@ -50,6 +50,8 @@ pub struct Status {
 
 /// The ConfigMap with the SSH destination of each machine, by its name.
 pub const MACHINES: (&str, &str) = ("kube-system", "rkube-machines");
+/// The namespace and the name of the ConfigMap with the progress of `cluster reboot`. It does not apply to new machines.
+pub const REBOOT: (&str, &str) = ("kube-system", "rkube-reboot");
 /// Keeps new pods off the nodes of a restored cluster, until all machines have joined and the images are there.
 pub const RESTORING_TAINT: &str = "rkube.dev/restoring";
 /// In the data directory of each machine that `rkubectl cluster restore` has set up.

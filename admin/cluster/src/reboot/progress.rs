@@ -3,11 +3,10 @@
 use crate::site::Site;
 use rkube_api::kinds::CONFIG_MAP;
 use rkube_cli::error::{Error, Result};
+use rkube_wire::backups::REBOOT;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The namespace and the name of the ConfigMap.
-const PLACE: (&str, &str) = ("kube-system", "rkube-reboot");
 const KEY: &str = "progress.v1.json";
 
 #[derive(Default, Deserialize, Serialize)]
@@ -37,11 +36,11 @@ pub struct Before {
 
 impl Progress {
     pub async fn read(site: &Site) -> Result<Option<Self>> {
-        let data = site.data_of(CONFIG_MAP, PLACE).await?;
+        let data = site.data_of(CONFIG_MAP, REBOOT).await?;
         let invalid = |error| {
             Error::msg(format!(
                 "the ConfigMap {}/{} is invalid; delete it: {error}",
-                PLACE.0, PLACE.1
+                REBOOT.0, REBOOT.1
             ))
         };
         data.get(KEY).map(|json| serde_json::from_str(json).map_err(invalid)).transpose()
@@ -49,6 +48,6 @@ impl Progress {
 
     pub async fn store(&self, site: &Site) -> Result<()> {
         let json = (!self.pending.is_empty()).then(|| serde_json::json!(self).to_string());
-        site.set_data(PLACE, KEY, json.as_deref()).await
+        site.set_data(REBOOT, KEY, json.as_deref()).await
     }
 }
