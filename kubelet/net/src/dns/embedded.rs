@@ -77,7 +77,7 @@ pub async fn listen(
     Ok(serve(udp, tcp, Arc::new(PodResolver { cluster, pod })))
 }
 
-/// Replaces the table of a previous agent. As with cluster DNS, a firewall in the pod sees only port 53. In a user
+/// Replaces the rules of a previous agent. As with cluster DNS, a firewall in the pod sees only port 53. In a user
 /// namespace, where recent kernels forbid rules that rewrite packets, the port is translated by NAT instead.
 fn rules(udp: u16, tcp: u16) -> String {
     let chains = if rkube_process::host::in_user_namespace() {
@@ -102,8 +102,9 @@ fn rules(udp: u16, tcp: u16) -> String {
   }}"
         )
     };
+    // After a deletion, `nft` would wait for the kernel's grace period, also in a new pod.
     format!(
-        "table ip rkube-dns {{ }}\ndelete table ip rkube-dns\ntable ip rkube-dns {{\n{chains}\n}}\n"
+        "table ip rkube-dns {{ }}\nflush table ip rkube-dns\ntable ip rkube-dns {{\n{chains}\n}}\n"
     )
 }
 

@@ -54,10 +54,16 @@ impl Job {
         };
         let sandbox = sandbox.with_context(|| format!("sandbox {id} is gone"))?;
         self.write_hosts(&sandbox).context("failed to write hosts file")?;
-        self.set_network(&sandbox).await;
-        if self.has_own_network() {
-            context.network.guard(&uid).await?;
-        }
+        let connect = async {
+            self.set_network(&sandbox).await;
+            if self.has_own_network() {
+                context.network.guard(&uid).await?;
+            }
+            anyhow::Ok(())
+        };
+        // Each start of a container tries the DNS server again, and reports a failure.
+        let (connected, _) = tokio::join!(connect, self.serve_dns(&sandbox));
+        connected?;
         Ok(Some(sandbox))
     }
 
