@@ -127,7 +127,8 @@ apparmor() {
         "$(confined local 'type: Localhost, localhostProfile: trial' 'touch /denied 2>&1 || :')" \
         "$(confined missing 'type: Localhost, localhostProfile: missing')"
     within 180 has_logged default 'cri-containerd.apparmor.d (enforce)'
-    within 90 has_logged none unconfined
+    # The container inherits Debian's profile for runc, which restricts nothing.
+    within 90 has_logged none 'runc (unconfined)'
     within 90 has_logged local 'trial (enforce) touch: /denied: Permission denied'
     within 90 field_matches confined '..waiting.message' 'profile not found missing'
 }
