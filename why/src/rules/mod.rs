@@ -9,6 +9,7 @@ pub mod creation;
 mod disruption;
 mod extension;
 pub mod generic;
+mod go_live;
 pub mod helm;
 pub mod job;
 mod labels;
@@ -124,6 +125,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             diagnosis.findings.extend(releases::of_namespace(cluster, object));
             if name(object) == control_plane::NAMESPACE {
                 diagnosis.findings.extend(control_plane::findings(cluster));
+                diagnosis.findings.extend(go_live::findings(cluster));
             }
             diagnosis
         }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod containers;
+mod go_live;
 mod later;
 mod mistakes;
 mod network;
