@@ -1,4 +1,5 @@
-//! The steps of the manual's page "Before you go live" that belong to no application.
+//! Steps of the manual's page "Before you go live". They belong to the namespace kube-system, so they do not fail the
+//! check of one application with `why --exit-code`.
 //!
 //! They are findings only once an administrator has enabled ACME or backups, so that a first experiment on an installed
 //! cluster has none. An accepted step is no longer a warning, so that `why -A --exit-code` can succeed without it.
@@ -6,15 +7,21 @@
 use super::control_plane::NAMESPACE;
 use super::purpose::needs_protection;
 use crate::cluster::{Cluster, Read};
-use crate::object::ObjectRef;
+use crate::object::{ObjectRef, joined};
 use crate::{Finding, Remedy, Severity};
-use rkube_api::extensions::acme;
+use jiff::SignedDuration;
+use rkube_api::extensions::kept::Rest;
+use rkube_api::extensions::{acme, compose};
 use rkube_api::kinds;
-use rkube_api::object::{name, namespace};
+use rkube_api::object::{controller, name, namespace};
+use rkube_api::selector::LabelSelector;
 use rkube_wire::notifications::{self, Format, Target};
 use rkube_wire::silences::{self, Silence};
 use rkube_wire::{backups, volumes};
 use serde_json::Value;
+
+/// A service that runs for longer is taken for a server, and not for a task such as a migration.
+const MAX_TASK_DURATION: SignedDuration = SignedDuration::from_mins(10);
 
 pub fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
     let has_acme = config_map(cluster, acme::SETTINGS).found().is_some();
@@ -23,7 +30,8 @@ pub fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
     if !is_meant_to_last || !needs_protection(cluster) {
         return Vec::new();
     }
-    let steps = [backup(cluster), restore_test(cluster), notification(cluster)];
+    let steps =
+        [restart_policy(cluster), backup(cluster), restore_test(cluster), notification(cluster)];
     steps.into_iter().flatten().map(|step| with_acceptance(cluster, step)).collect()
 }
 
@@ -45,6 +53,30 @@ fn with_acceptance(cluster: &Cluster<'_>, step: Finding) -> Finding {
         return Finding { severity: Severity::Info, ..step };
     }
     step.remedy(Remedy::new("accept the risk").run("", "notify silence {}", &[&subject.object]))
+}
+
+fn restart_policy(cluster: &Cluster<'_>) -> Option<Finding> {
+    let of_services = LabelSelector::parse(compose::SERVICE).ok()?;
+    let mut servers = cluster.quietly(|| cluster.select(kinds::JOB, "", &of_services))?;
+    servers.retain(|job| is_server_without_restarts(cluster, job));
+    if servers.is_empty() {
+        return None;
+    }
+    let names = joined(servers.iter().map(|job| format!("{}/{}", namespace(job), name(job))));
+    let cause = format!("these Compose services stay down after a reboot: {names}");
+    let remedy = Remedy::new("give them `restart: always` in the Compose file, and apply it");
+    Some(Finding::warning("NoRestartPolicy", system_namespace(), cause).remedy(remedy))
+}
+
+/// For the Job of a service. A Job with a controller is a run of a schedule.
+fn is_server_without_restarts(cluster: &Cluster<'_>, job: &Value) -> bool {
+    let is_of_docker = job["metadata"]["labels"][compose::PROJECT] == compose::DOCKER_PROJECT;
+    let is_of_file = !is_of_docker && controller(job).is_none();
+    let is_never_restarted = job["spec"]["template"]["spec"]["restartPolicy"] == "Never";
+    let has_pods = job["status"]["active"].as_u64().is_some_and(|pods| pods > 0);
+    let is_running = has_pods && Rest::of_workload(job).is_none();
+    let has_lasted = cluster.age(&job["metadata"]["creationTimestamp"]) > MAX_TASK_DURATION;
+    is_of_file && is_never_restarted && is_running && has_lasted
 }
 
 fn backup(cluster: &Cluster<'_>) -> Option<Finding> {

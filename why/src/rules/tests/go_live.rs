@@ -3,7 +3,7 @@
 use super::*;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rkube_api::extensions::acme;
+use rkube_api::extensions::{acme, compose, kept};
 use rkube_wire::silences::{self, Silence};
 use rkube_wire::{backups, notifications, rehearsal, volumes};
 
@@ -66,6 +66,29 @@ fn trial_rehearsal_and_history_have_no_steps() {
     assert_eq!(trial([acme_settings()]).survey().findings, []);
     assert_eq!(site([acme_settings(), marker]).survey().findings, []);
     assert_eq!(site([acme_settings()]).past().survey().findings, []);
+}
+
+#[test]
+fn lasting_compose_service_needs_a_restart_policy() {
+    let explain = |patch: Value| {
+        let labels = json!({compose::PROJECT: "ns", compose::SERVICE: "db"});
+        let job = json!({"kind": "Job", "metadata": {"name": "db", "labels": labels},
+            "spec": {"template": {"spec": {"restartPolicy": "Never"}}}, "status": {"active": 1}});
+        let objects = [with(job, patch), backup_status(), targets(&["ntfy", "heartbeat"])];
+        site(objects).explain("Namespace", "kube-system")
+    };
+    assert_finds(&explain(json!({})), "NoRestartPolicy", &["ns/db", "restart: always"]);
+    let completed = json!({"type": kept::JOB_EXITED, "status": "True", "reason": "Completed"});
+    for patch in [
+        json!({"metadata": {"creationTimestamp": ago(60)}}),
+        json!({"metadata": {"labels": {compose::PROJECT: compose::DOCKER_PROJECT}}}),
+        json!({"metadata": {"ownerReferences": [{"kind": "CronJob", "controller": true}]}}),
+        json!({"spec": {"template": {"spec": {"restartPolicy": "OnFailure"}}}}),
+        json!({"status": {"conditions": [completed]}}),
+        json!({"status": {"active": 0}}),
+    ] {
+        assert_eq!(explain(patch.clone()).findings, [], "{patch}");
+    }
 }
 
 #[test]
