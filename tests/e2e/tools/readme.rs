@@ -28,8 +28,9 @@ type Example = (&'static str, Outcome, &'static str);
 const OF_README: &[Example] = &[
     ("rkubectl apply", Outcome::Succeeds, "deployment.apps/web created"),
     ("rkubectl scale", Outcome::Succeeds, "scaled"),
-    ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
+    ("rkubectl get pods --watch", Outcome::Interrupted, "Running"),
     ("curl", Outcome::Succeeds, "web version 1"),
+    ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
     ("rkubectl set image", Outcome::Succeeds, "image updated"),
     ("sleep 5; rkubectl why", Outcome::Eventually, "Fix: use registry.rkube.local/web:1"),
     ("rkubectl undo", Outcome::Succeeds, "restored"),
@@ -52,6 +53,17 @@ const OF_TUTORIAL: &[Example] = &[
     ("rkubectl compose up --wait", Outcome::Succeeds, "https://guestbook.localhost"),
     ("rkubectl -n guestbook get secret", Outcome::Succeeds, ""),
     ("curl", Outcome::Eventually, "Welcome, visitor 3"),
+];
+
+/// The test omits the tutorial's backup, which restarts the cluster, so its visitors have other numbers.
+const OF_ROLLBACK: &[Example] = &[
+    ("sed -i", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait --build", Outcome::Succeeds, "Recreated"),
+    ("curl", Outcome::Succeeds, "Wlecome, visitor 4"),
+    ("rkubectl compose rollback", Outcome::Succeeds, "returns to release"),
+    ("curl", Outcome::Succeeds, "Welcome, visitor 5"),
+    ("sed -i", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait --build", Outcome::Succeeds, "https://guestbook.localhost"),
 ];
 
 const OF_QUICK_START: &[Example] = &[
@@ -97,12 +109,14 @@ fn examples(cluster: &Cluster) {
     std::fs::create_dir(root.join("target")).expect("a directory");
 
     // The first line sets PATH and KUBECONFIG, which `Shell::start` does for the test's cluster.
-    let readme = commands(include_str!("../../../README.md"), "Try it");
+    let readme = include_str!("../../../README.md");
+    let readme = [commands(readme, "Try it"), commands(readme, "Try more")].concat();
     check_all(cluster, root, &readme[1..], OF_README);
 
     let guestbook = root.join("target/guestbook");
-    let tutorial = commands(include_str!("../../../docs/tutorial.md"), "Add HTTPS");
-    check_all(cluster, &guestbook, &tutorial, OF_TUTORIAL);
+    let tutorial = include_str!("../../../docs/tutorial.md");
+    check_all(cluster, &guestbook, &commands(tutorial, "Add HTTPS"), OF_TUTORIAL);
+    check_all(cluster, &guestbook, &commands(tutorial, "Roll back"), OF_ROLLBACK);
     check(cluster, &guestbook, "rkubectl compose down -v", Outcome::Succeeds, "Removed");
 
     let quick_start = commands(include_str!("../../../docs/quick-start.md"), "Look around");
