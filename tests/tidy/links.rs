@@ -14,6 +14,10 @@ fn anchor(heading: &str) -> String {
     title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
 }
 
+pub fn has_heading(document: &str, fragment: &str) -> bool {
+    prose(document).any(|line| line.starts_with('#') && anchor(line) == fragment)
+}
+
 #[test]
 fn every_link_has_a_target() {
     let files = Command::new("git").args(["ls-files", "*.md"]).current_dir(root()).output();
@@ -32,7 +36,7 @@ fn every_link_has_a_target() {
             let target = if target.is_empty() { path.clone() } else { path.with_file_name(target) };
             let has_fragment = || {
                 let text = std::fs::read_to_string(&target).unwrap_or_default();
-                prose(&text).any(|line| line.starts_with('#') && anchor(line) == fragment)
+                has_heading(&text, fragment)
             };
             checked += 1;
             if !target.exists() || !(fragment.is_empty() || has_fragment()) {

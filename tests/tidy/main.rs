@@ -11,6 +11,7 @@ mod keys;
 mod language;
 mod layers;
 mod links;
+mod messages;
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
