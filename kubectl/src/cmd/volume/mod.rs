@@ -303,6 +303,7 @@ async fn get(ctx: &Context, namespace: &str, claim: &str) -> Result<Value> {
 /// `claims` and `source` are phrases.
 fn effect(claims: &str, source: &str) -> String {
     format!(
-        "This replaces the data of {claims} with {source}, and replaces the pods. The present data stays for a day."
+        "This replaces the data of {claims} with {source}. The present data stays for a day. The pods are replaced, \
+         and lose their files outside volumes."
     )
 }
