@@ -9,8 +9,9 @@ use std::fs;
 use std::iter::successors;
 
 const PORT: u16 = 8080;
-/// The address of Docker's default bridge.
-const DOCKER_ADDRESS: &str = "172.17.0.1";
+/// The addresses of this namespace and of Docker's, on the network between them.
+const CLIENT_ADDRESS: &str = "10.98.0.1";
+const DOCKER_ADDRESS: &str = "10.98.0.11";
 const SERVER_CONFIG: &str = "global
  nbthread 1
  maxconn 200
@@ -24,9 +25,11 @@ frontend constant
 const FOREIGN_PROGRAMS: [&str; 3] = ["sh", "sleep", "docker-registry"];
 
 impl Bench {
-    /// On both sides, a process forwards the connections to localhost, and the kernel those to the other address.
+    /// On both sides, a process forwards the connections to localhost, and the kernel those from another machine. Those from
+    /// the node itself to its address pass rkube's agent, but only the kernel under Docker.
     pub(super) fn published_port(&mut self) {
         self.build_server();
+        self.connect_engine();
         self.on_both(&format!("run -d --name web -p {PORT}:80 server haproxy -db -f /server.cfg"));
         let engine = self.engine.pid().to_string();
         let agent = self.up.agent().to_string();
@@ -34,15 +37,14 @@ impl Bench {
         let beside_docker: &[&str] = &["nsenter", "--net", "--target", &engine];
         let outside: &[&str] = &["env"];
         let inside: &[&str] = &["nsenter", "--net", "--target", &agent];
-        for (name, our_client, hosts) in [
-            ("requests to localhost", outside, ["127.0.0.1", "127.0.0.1"]),
-            ("requests to the node's address", outside, [&node, DOCKER_ADDRESS]),
-            // Without the bridge of `rkube up`, they take the same path as on an installed node.
-            ("requests from the node itself", inside, [&node, DOCKER_ADDRESS]),
+        for (name, clients, hosts) in [
+            ("requests to localhost", [outside, beside_docker], ["127.0.0.1", "127.0.0.1"]),
+            ("requests from another machine", [outside, outside], [&node, DOCKER_ADDRESS]),
+            ("requests from the node itself", [inside, beside_docker], [&node, DOCKER_ADDRESS]),
         ] {
             let mut rates: [Vec<f64>; 2] = Default::default();
             for (_, side) in turns(3) {
-                let wrapper = [our_client, beside_docker][side as usize];
+                let wrapper = clients[side as usize];
                 let url = format!("http://{}:{PORT}/", hosts[side as usize]);
                 let probe = [&wrapper[1..], &["curl", "--fail", "--max-time", "2", &url]].concat();
                 eventually(&url, 30, || (run(wrapper[0], &probe).code == 0).then_some(()));
@@ -51,6 +53,19 @@ impl Bench {
             self.compare(name, rates.map(median), "per second", Target::Above(EQUAL));
         }
         self.on_both("rm -f web");
+    }
+
+    /// Connects Docker's namespace to this one as `rkube up` connects a node, through a bridge.
+    fn connect_engine(&self) {
+        let engine = self.engine.pid();
+        sh(&format!(
+            "set -e
+            ip link add docker-lan up type bridge
+            ip address add {CLIENT_ADDRESS}/24 dev docker-lan
+            ip link add docker-cable up master docker-lan type veth peer name lan netns {engine}
+            nsenter --net --target {engine} ip address add {DOCKER_ADDRESS}/24 dev lan
+            nsenter --net --target {engine} ip link set lan up"
+        ));
     }
 
     /// Builds the image `server` from this machine's haproxy.
