@@ -54,6 +54,9 @@ within 600 visit
 within 600 sql 'create table acks(id bigint primary key)'
 within 600 has_copy_after 0
 rkubectl cluster backup --now
+rkubectl volume verify -n shop data
+rkubectl notify add alive http://$laptop:8090/alive --format heartbeat
+within 600 eval 'rkubectl notify list | grep -E "^phone .* 0 +Ok"'
 
 log "all machines reboot"
 touch acknowledged
