@@ -122,6 +122,8 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
         }
         ["volume", verb @ ("create" | "rm" | "inspect"), ..] => format!("docker volume {verb}"),
         ["compose", "events", ..] => "events --namespace PROJECT --watch".to_owned(),
+        ["compose", "commit", ..] => "compose build".to_owned(),
+        ["compose", "export", ..] => "compose cp SERVICE:/ -".to_owned(),
         ["compose", "pause", ..] => "compose stop".to_owned(),
         ["compose", "unpause", ..] => "compose start".to_owned(),
         ["compose", "attach", ..] => "docker attach CONTAINER".to_owned(),
