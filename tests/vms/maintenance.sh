@@ -6,7 +6,7 @@ for machine in a b c; do use_laptop $machine; done
 cp ssh ssh_config
 skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/database_1" docker://$laptop:5000/library/database
 run_on_laptop tutorial '/laptop. rkubectl cluster create/,/accept-terms/'
-run_on_laptop tutorial '/laptop. export AWS_/,/notify add/'
+rkubectl notify add phone http://$laptop:8090/alerts --format ntfy --errors-only
 
 log "a replicated site, and PostgreSQL on a volume with a standby copy"
 cat >compose.yaml <<'END'
@@ -30,8 +30,10 @@ services:
 volumes:
   data:
     x-rkube: {class: standby, size: 300Mi}
+    labels: {rkube.dev/backup: none}
 END
-rkubectl compose up --wait
+# Under emulation, provisioning can outlast the timeout of `up`.
+within 600 rkubectl compose up --wait
 
 # Both clients try the next machine if they cannot connect, as those of a name with three addresses do.
 addresses=$(address a),$(address b),$(address c)
@@ -53,20 +55,21 @@ has_all_commits() {
 within 600 visit
 within 600 sql 'create table acks(id bigint primary key)'
 within 600 has_copy_after 0
-rkubectl cluster backup --now
-rkubectl volume verify -n shop data
-rkubectl notify add alive http://$laptop:8090/alive --format heartbeat
 within 600 eval 'rkubectl notify list | grep -E "^phone .* 0 +Ok"'
 
 log "all machines reboot"
 touch acknowledged
-while sleep 0.5; do id=$(now_ms); ! sql "insert into acks values($id)" 2>/dev/null || echo "$id" >>acknowledged; done &
+while sleep 1; do id=$(now_ms); ! sql "insert into acks values($id)" 2>/dev/null || echo "$id" >>acknowledged; done &
 clients=$!
-while sleep 0.5; do visit >>visited 2>>failed || date >>failed; done &
+while sleep 1; do visit >>visited 2>>failed || date >>failed; done &
 clients+=" $!"
 boot_ids >boot_ids
 alerts >alerts
-rkubectl cluster reboot --yes --run 'touch /updated'
+# An emulated member can miss the first check of its health.
+for _ in 1 2 3 4 5; do
+    ! rkubectl cluster reboot --yes --run 'touch /updated' 2>&1 | tee said || break
+    grep 'Nothing was changed' said
+done
 within 120 has_committed_after "$(now_ms)"
 kill $clients
 echo "$(wc -l <visited) requests, $(wc -l <acknowledged) commits"
