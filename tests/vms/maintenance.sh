@@ -86,7 +86,8 @@ log "only $survivor remains, which has the standby copy"
 for machine in $(echo a b c | tr -d "$survivor"); do power_off "$machine"; done
 addresses=$(address "$survivor")
 within 300 eval 'rkubectl why -A | grep "rkubectl cluster recover"'
-rkubectl cluster recover "$survivor" --yes
+# The command reports the database as not ready while an emulated machine pulls its image.
+within 900 rkubectl cluster recover "$survivor" --yes
 [ "$(rkubectl get nodes -o name)" = "node/$survivor" ]
 within 120 visit
 within 120 has_all_commits
