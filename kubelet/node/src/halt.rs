@@ -133,7 +133,12 @@ async fn list_running(runtime: &dyn Runtime, pods: &Path) -> rkube_cri::Result<V
 async fn stop(runtime: &dyn Runtime, running: &[Running]) -> Result<()> {
     let stops = running.iter().map(async |container| {
         let grace_seconds = container.grace_seconds.into();
-        let stopped = runtime.stop_container(&container.id, container.signal, grace_seconds).await;
+        let request = || runtime.stop_container(&container.id, container.signal, grace_seconds);
+        let mut stopped = request().await;
+        // containerd fails with `ttrpc: closed` if the container's shim ends during the request.
+        if stopped.is_err() {
+            stopped = request().await;
+        }
         stopped.with_context(|| format!("failed to stop a container of pod {}", container.pod))
     });
     join_all(stops).await.into_iter().collect()
