@@ -1,7 +1,6 @@
 //! Finds out whether the objects have changed in a way that is worth a backup.
 //!
-//! What a cluster writes by itself all day is no change: leases, events, statuses, and what controllers derive from other
-//! objects.
+//! Leases, events, statuses and the objects that controllers derive from others do not count as changes.
 
 use rkube_api::extensions::annotations;
 use rkube_apiserver::plans::{Key, Object, Scope, View};

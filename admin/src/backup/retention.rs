@@ -1,4 +1,4 @@
-//! Selects the backups that a member deletes.
+//! Selects a member's newest backup, and those that it deletes.
 //!
 //! # Guarantees
 //!
@@ -55,6 +55,12 @@ impl<'a> Verifier<'a> {
         self.verdicts.insert(name.clone(), is_valid);
         Ok(is_valid)
     }
+}
+
+/// The newest backup of a creator. Dates in the future are ignored, so that a clock that was ahead does not delay further
+/// backups.
+pub fn newest<'a>(names: &'a [Name], creator: &str, now: Timestamp) -> Option<&'a Name> {
+    names.iter().filter(|name| name.creator == creator && name.created <= now).max()
 }
 
 /// The scheduled backups of a member that are older than its `keep` newest valid ones.
@@ -114,6 +120,11 @@ mod tests {
         let others = scheduled.into_iter().chain(interim);
         let others = others.map(|(second, creator)| Name::new(at(second), "c", creator));
         std::iter::once(without_cluster).chain(others).collect()
+    }
+
+    #[test]
+    fn newest_ignores_foreign_and_future_backups() {
+        assert_eq!(newest(&names(), "a", at(5)).unwrap().created, at(2));
     }
 
     /// The seconds of the deleted backups. The backup at `unverified` has this `content`, or else cannot be read.

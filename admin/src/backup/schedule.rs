@@ -11,7 +11,7 @@ use super::images::{self, ImageStore, Saving, Verification};
 use super::location::Location;
 use super::name::{Name, interim_creator, is_in_future};
 use super::ownership::Ownership;
-use super::retention::{self, Verifier};
+use super::retention::{self, Verifier, newest};
 use super::status::Statuses;
 use crate::args::BackupSchedule;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -379,12 +379,6 @@ async fn defers_to_leader(server: &ApiServer, statuses: &Statuses) -> Result<boo
     }
 }
 
-/// The newest backup of a creator. Dates in the future are ignored, so that a clock that was ahead does not delay further
-/// backups.
-fn newest<'a>(names: &'a [Name], creator: &str, now: Timestamp) -> Option<&'a Name> {
-    names.iter().filter(|name| name.creator == creator && name.created <= now).max()
-}
-
 /// Whether any creator has a backup within the [`INTERIM_DELAY`], so that a new leader keeps the delay too.
 fn has_recent_backup(names: &[Name], now: Timestamp) -> bool {
     let is_recent = |time| !is_in_future(time, now) && now.duration_since(time) < INTERIM_DELAY;
@@ -397,18 +391,6 @@ mod tests {
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
-    }
-
-    fn names() -> Vec<Name> {
-        let without_cluster = Name { created: at(1), cluster: None, creator: "a".into() };
-        let others = [(2, "a"), (3, "b"), (8, "a"), (9, "a")];
-        let others = others.map(|(second, creator)| Name::new(at(second), "c", creator));
-        [&[without_cluster], &others[..]].concat()
-    }
-
-    #[test]
-    fn newest_ignores_foreign_and_future_backups() {
-        assert_eq!(newest(&names(), "a", at(5)).unwrap().created, at(2));
     }
 
     #[test]
