@@ -18,15 +18,32 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTROLS: &str = "button checkbox combobox DisclosureTriangle link listbox menuitem radio searchbox slider \
     spinbutton switch tab textbox";
 
-/// Scrolls to an element and returns its center, or null while a click there would not reach it.
+/// Scrolls to an element and returns its center, or null while a click there would not reach it. The layout can change
+/// before the click arrives, so a guard discards a click that misses the element.
 const CLICK_TARGET: &str = "(() => {
     this.scrollIntoView({block: 'center', inline: 'nearest', behavior: 'instant'});
     const box = this.getClientRects()[0];
     if (!box || this.disabled) return null;
     const [x, y] = [box.x + box.width / 2, box.y + box.height / 2];
     const hit = document.elementFromPoint(x, y);
-    return this.contains(hit) || [...this.labels ?? []].some(label => label.contains(hit)) ? {x, y} : null;
+    const reaches = node => this.contains(node) || [...this.labels ?? []].some(label => label.contains(node));
+    if (!reaches(hit)) return null;
+    const click = window.testClick = {missed: false, guard: new AbortController()};
+    const guard = event => {
+        click.missed ||= !reaches(event.target);
+        if (click.missed) {
+            event.preventDefault();
+            event.stopImmediatePropagation();
+        } else if (event.type == 'click') {
+            click.guard.abort();
+        }
+    };
+    for (const type of ['mousedown', 'click']) addEventListener(type, guard, {capture: true, signal: click.guard.signal});
+    return {x, y};
 })()";
+
+/// Removes the guard of [`CLICK_TARGET`]. A click that has loaded another page has not missed.
+const CLICK_MISSED: &str = "window.testClick?.guard.abort(), window.testClick?.missed";
 
 /// A Chromium process with a new profile and one tab.
 pub struct Browser {
@@ -175,6 +192,15 @@ impl Browser {
             });
             self.call("Input.dispatchKeyEvent", event);
         }
+    }
+
+    /// Clicks at a point of [`CLICK_TARGET`], and returns whether the click has reached its element.
+    fn click_at(&self, point: &Value) -> bool {
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event = json!({"type": kind, "x": point["x"], "y": point["y"], "button": "left", "clickCount": 1});
+            self.call("Input.dispatchMouseEvent", event);
+        }
+        !self.try_eval(CLICK_MISSED).is_ok_and(|missed| missed == true)
     }
 
     /// The whole page.
@@ -362,13 +388,10 @@ impl Locator<'_> {
     /// Waits until the element is enabled and not covered by another, and clicks it.
     #[track_caller]
     pub fn click(&self) {
-        let point = self
-            .browser
-            .wait(&format!("{:?} can be clicked", self.path), || self.eval(CLICK_TARGET));
-        for kind in ["mousePressed", "mouseReleased"] {
-            let event = json!({"type": kind, "x": point["x"], "y": point["y"], "button": "left", "clickCount": 1});
-            self.browser.call("Input.dispatchMouseEvent", event);
-        }
+        self.browser.wait(&format!("{:?} can be clicked", self.path), || {
+            let point = self.eval(CLICK_TARGET)?;
+            self.browser.click_at(&point).then_some(())
+        });
     }
 
     /// Replaces the content of a field, as pasting does.
