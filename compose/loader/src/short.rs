@@ -41,6 +41,14 @@ pub fn nonempty_list(node: Node, context: &mut Context) -> Rewritten {
     Ok(node)
 }
 
+/// Renames the deprecated `x-initialSync` of a watch rule to `initial_sync`, which takes precedence.
+pub fn watch_rule(mut node: Node, _: &mut Context) -> Rewritten {
+    if let Some(deprecated) = node.take("x-initialSync") {
+        node.fields().entry("initial_sync".into()).or_insert(deprecated);
+    }
+    Ok(node)
+}
+
 /// Turns a list of strings into a mapping.
 fn mapping(
     node: Node,

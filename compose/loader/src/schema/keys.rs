@@ -333,7 +333,8 @@ const INIT_HOOK: Type = Object(&[
     Field("working_dir", String, Optional),
 ]);
 
-const DEVELOP: Type = Object(&[Field("watch", List(&WATCH_RULE, Append), Optional)]);
+const DEVELOP: Type =
+    Object(&[Field("watch", List(&Short(short::watch_rule, &WATCH_RULE), Append), Optional)]);
 
 const WATCH_RULE: Type = Object(&[
     Field("action", Choice(&["rebuild", "sync", "restart", "sync+restart", "sync+exec"]), Required),

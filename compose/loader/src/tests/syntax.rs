@@ -81,6 +81,20 @@ fn dates_and_x_variables_stay_as_written() {
 }
 
 #[test]
+fn deprecated_x_initial_sync_is_the_default_of_initial_sync() {
+    for (keys, expected) in [
+        ("x-initialSync: true", json!(true)),
+        ("x-initialSync: false", Value::Null),
+        ("x-initialSync: false, initial_sync: true", json!(true)),
+        ("x-initialSync: true, initial_sync: false", Value::Null),
+    ] {
+        let rule = format!("{{action: sync, path: src, target: /app, {keys}}}");
+        let web = service(&format!("develop: {{watch: [{rule}]}}"));
+        assert_eq!(web["develop"]["watch"][0]["initial_sync"], expected, "{keys}");
+    }
+}
+
+#[test]
 fn units_are_normalized() {
     for (key, text, expected) in [
         ("mem_limit", "1.5g", json!("1610612736")),
