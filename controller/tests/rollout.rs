@@ -141,6 +141,7 @@ impl World {
             pods: own.cloned().map(Arc::new).collect(),
             set: Arc::new(set),
             on_node: HashMap::new(),
+            arrivals: 0,
             taken: self.pods.keys().cloned().collect(),
         };
         let plan = replicaset::Reconciler.reconcile(&view, time(self.now));

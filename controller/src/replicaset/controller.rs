@@ -2,6 +2,7 @@
 //! actions.
 
 use super::{
+    arrivals::Arrivals,
     owner::Replicated,
     plan::{Action, Reconciler, View, failure},
 };
@@ -31,6 +32,7 @@ struct Replicas<K> {
     sets: Store<K>,
     pods: Store<Pod>,
     control: PodControl,
+    arrivals: Arc<Arrivals>,
 }
 
 /// Runs the ReplicaSet controller until the future is dropped.
@@ -49,15 +51,24 @@ async fn start<K: Replicated>(ctx: Context) {
     let pods = ctx.caches.store::<Pod>();
     sets.wait_synced().await;
     pods.wait_synced().await;
-    queue.feed(&sets, |change: &Change<K>| vec![change.key.clone()]);
+    let arrivals = Arc::new(Arrivals::new(ctx.clock.now()));
+    let counts = arrivals.clone();
+    queue.feed(&sets, move |change: &Change<K>| {
+        let old = change.old.as_deref().map(K::object_meta);
+        let new = change.new.as_deref().map(K::object_meta);
+        counts.on_set(old, new);
+        vec![change.key.clone()]
+    });
     let all = sets.clone();
+    let counts = arrivals.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
+        counts.on_pod(change);
         let selector = |set: &Arc<K>| selector_of(&K::as_set(set).spec.selector);
         change.both().flat_map(|pod| owners_of(&all, &pod.metadata, selector)).collect()
     });
     let events = ctx.recorder(K::OWNER.component);
     let control = PodControl { client: ctx.client.clone(), events, pods: pods.clone() };
-    let controller = Replicas { ctx: ctx.clone(), sets, pods, control };
+    let controller = Replicas { ctx: ctx.clone(), sets, pods, control, arrivals };
     ctx.run(controller, queue, 4).await;
 }
 
@@ -135,6 +146,8 @@ impl<K: Replicated> Controller for Replicas<K> {
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
         let set = K::as_set(&self.sets.get(key)?);
+        // Read before the pods: a view that counts a pod but lacks it would create that pod again under another name.
+        let arrivals = self.arrivals.count(&set.metadata);
         let mut pods = self.pods.by_index(Index::Owner, uid(&set.metadata));
         let wanted = set.spec.replicas.unwrap_or(1);
         let wanted = usize::try_from(wanted).unwrap_or(0);
@@ -143,7 +156,7 @@ impl<K: Replicated> Controller for Replicas<K> {
         let taken: HashSet<String> =
             if active < wanted { taken_names(&self.pods, key) } else { HashSet::new() };
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));
-        Some(View { owner: K::OWNER, set, pods, on_node, taken })
+        Some(View { owner: K::OWNER, set, pods, on_node, taken, arrivals })
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {

@@ -42,6 +42,8 @@ pub struct View {
     pub on_node: HashMap<String, usize>,
     /// Pod names that a new pod could collide with, whatever their owner.
     pub taken: HashSet<String>,
+    /// A counter of the ReplicaSet's pods, including deleted ones, so that the next pod gets a different name.
+    pub arrivals: i64,
 }
 
 #[derive(Debug, PartialEq)]
@@ -105,12 +107,14 @@ fn scale(view: &View, owned: &[Arc<Pod>], active: &[Arc<Pod>], wanted: usize) ->
     (surplus > 0).then(|| Action::Delete(victims(active, &view.on_node, surplus)))
 }
 
-/// Builds pods from the template. Their names are derived deterministically from the ReplicaSet and its pods.
+/// Builds pods from the template. Their names are derived deterministically from the view.
 fn new_pods(view: &View, owned: &[Arc<Pod>], count: usize) -> Vec<Pod> {
     let mut uids: Vec<&str> = owned.iter().map(|pod| uid(&pod.metadata)).collect();
     uids.sort_unstable();
     let set = view.set.as_ref();
-    let seed = fnv32([uid(&set.metadata)].into_iter().chain(uids).map(str::as_bytes));
+    let arrivals = view.arrivals.to_le_bytes();
+    let uids = [uid(&set.metadata)].into_iter().chain(uids).map(str::as_bytes);
+    let seed = fnv32(uids.chain([&arrivals[..]]));
     let template = set.spec.template.clone().unwrap_or_default();
     let mut taken = view.taken.clone();
     (0u32..)
@@ -247,6 +251,7 @@ mod tests {
             pods: pods.into_iter().map(Arc::new).collect(),
             on_node: HashMap::new(),
             taken: HashSet::new(),
+            arrivals: 0,
         }
     }
 
@@ -269,6 +274,17 @@ mod tests {
             panic!()
         };
         assert!(other.iter().all(|p| !names.contains(name(&p.metadata))));
+    }
+
+    #[test]
+    fn successive_only_pods_have_different_names() {
+        let set = set("web", 1);
+        let name_after = |arrivals| {
+            let pods = new_pods(&View { arrivals, ..view(&set, vec![]) }, &[], 1);
+            name(&pods[0].metadata).to_owned()
+        };
+        let names: HashSet<_> = (0..100).map(name_after).collect();
+        assert_eq!(names.len(), 100);
     }
 
     #[test]
