@@ -7,11 +7,11 @@
 //!
 //! - A namespace begins to hold a name that another one holds only if the owner has admitted it, or if the requesting user
 //!   may write the same kind of object in the owner's namespace.
+//! - Concurrent claims, at any members, have the outcome of some sequence of them.
 //! - Only the owner can admit. Its [`ADMISSIONS`] keep the name while it has no other object for it.
 //!
 //! # Assumptions
 //!
-//! - Two namespaces that claim a free name in concurrent requests can both get it.
 //! - Ending an admission deletes no object, and the namespace holds the name until its objects are gone.
 
 use super::acme::{host_key, host_of_key};

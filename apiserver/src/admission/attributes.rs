@@ -2,12 +2,14 @@
 
 use crate::context::Cx;
 use crate::identity::Identity;
+use parking_lot::Mutex;
 use rkube_api::meta::metadata_str;
 use rkube_api::object;
 use rkube_api::patch::managed;
 use rkube_api::registry::Kind;
 use rkube_api::schema::TypeId;
 use rkube_api::{ApiError, GroupVersionKind};
+use rkube_store::{Precondition, Write};
 use serde_json::{Value, json};
 
 /// The admission operation of a request.
@@ -64,6 +66,16 @@ pub struct Attributes<'a> {
     pub dry_run: bool,
     /// The reinvocation state that mutating plugins share.
     pub reinvocation: Reinvocation,
+    /// Filled by validating plugins, for a create or an update of the object or its status.
+    pub guard: Mutex<Guard>,
+}
+
+/// What the command that writes the object must include, so that a plugin's decision still holds then. If a precondition
+/// fails, the handler repeats the validating phase.
+#[derive(Default)]
+pub struct Guard {
+    pub preconditions: Vec<Precondition>,
+    pub writes: Vec<Write>,
 }
 
 /// The reinvocation state of mutating admission. A plugin that changes the object can request a second pass, so that
@@ -143,6 +155,7 @@ impl<'a> Attributes<'a> {
             options: options(cx, operation, dry_run),
             dry_run,
             reinvocation: Reinvocation::default(),
+            guard: Mutex::default(),
         }
     }
 
@@ -154,6 +167,11 @@ impl<'a> Attributes<'a> {
     /// Sets the kind of the object, for subresources that take a different kind.
     pub fn with_object_kind(self, object_kind: GroupVersionKind, id: Option<TypeId>) -> Self {
         Attributes { object_kind, object_type: id, ..self }
+    }
+
+    /// Takes the guard that the validating phase has left.
+    pub fn take_guard(&mut self) -> Guard {
+        std::mem::take(self.guard.get_mut())
     }
 
     /// The requesting user.

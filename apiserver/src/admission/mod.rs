@@ -37,7 +37,7 @@ mod shared_images;
 mod volume_backup;
 pub mod webhook;
 
-pub use attributes::{Attributes, Operation};
+pub use attributes::{Attributes, Guard, Operation};
 pub use chain::Chain;
 pub use classes::{default_ingress_class, default_storage_class};
 pub use lifecycle::{SYSTEM_NAMESPACES, namespace_error, namespace_key};

@@ -40,7 +40,7 @@ pub async fn propose(
     chain: &Chain,
     a: &Attributes<'_>,
     preconditions: Vec<Precondition>,
-    write: Write,
+    writes: Vec<Write>,
 ) -> Result<Proposed, ApiError> {
     let context = &chain.context;
     let _lock = chain.quota_locks.of(&a.namespace).await?;
@@ -56,11 +56,9 @@ pub async fn propose(
             }
             charge => charge?,
         };
-        let mut with_quotas = preconditions.clone();
-        with_quotas.extend(charge.preconditions);
-        let mut writes = vec![write.clone()];
-        writes.extend(charge.writes);
-        match context.storage.propose(a.cx.origin(), with_quotas, writes).await? {
+        let preconditions = preconditions.iter().cloned().chain(charge.preconditions).collect();
+        let writes = writes.iter().cloned().chain(charge.writes).collect();
+        match context.storage.propose(a.cx.origin(), preconditions, writes).await? {
             Proposed::PreconditionFailed { precondition, .. }
                 if precondition >= first_of_quotas =>
             {

@@ -1,5 +1,6 @@
-//! Deletes expired Events, join tokens and CertificateSigningRequests, one batch at a time.
+//! Deletes expired Events, join tokens, CertificateSigningRequests and intents of claims, one batch at a time.
 
+use crate::admission::ownership::INTENTS;
 use crate::core::Core;
 use crate::storage::origin::Origin;
 use jiff::Timestamp;
@@ -44,7 +45,7 @@ async fn sweep(api: &Core, term: u64, now: i64) {
 /// The objects that have expired at `now`.
 fn expired(view: &View, now: i64) -> Vec<Arc<Object>> {
     let over = |o: &Arc<Object>| o.header.expires_at.is_some_and(|at| at <= now);
-    let scopes = ["events", "secrets", "certificatesigningrequests.certificates.k8s.io"];
+    let scopes = ["events", "secrets", "certificatesigningrequests.certificates.k8s.io", INTENTS];
     let scopes = scopes.map(Scope::all);
     scopes.iter().flat_map(|scope| view.range(scope, None).filter(over)).collect()
 }

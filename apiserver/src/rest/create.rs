@@ -118,8 +118,9 @@ pub async fn create_value(
     kind.strategy.prepare_create(&mut admitted.object);
     admission::guard_create(&api.authorizer, cx, kind, &mut admitted.object)?;
     bump_generation(kind, Target::Main, &mut admitted.object, &Value::Null);
-    // The starting point for a retry. Most objects have nothing to allocate again.
-    let unallocated = (generated || admission::allocates(kind)).then(|| admitted.object.clone());
+    // The starting point for a retry. Most objects have nothing to allocate or to check again.
+    let mut unallocated =
+        (generated || admission::allocates(kind)).then(|| admitted.object.clone());
     let mut attempt = 1;
     loop {
         let wanted = allocate(api, kind, &mut admitted, generated, attempt).await?;
@@ -130,23 +131,21 @@ pub async fn create_value(
             quota::check(&api.admission.context, &admitted)?;
             return Ok(Created::Dry(admitted.plain_object()));
         }
-        let conditions = Conditions::of(kind, &key, wanted);
-        let write = Write::Put(
-            key.clone(),
-            versions::for_store(
-                &api.webhooks,
-                kind,
-                &admitted.object,
-                cx.now,
-                api.config.event_ttl,
-            )
-            .await?,
-        );
+        let guard = admitted.take_guard();
+        if !guard.preconditions.is_empty() {
+            unallocated.get_or_insert_with(|| admitted.object.clone());
+        }
+        let conditions = Conditions::of(kind, &key, wanted, guard.preconditions);
+        let event_ttl = api.config.event_ttl;
+        let new =
+            versions::for_store(&api.webhooks, kind, &admitted.object, cx.now, event_ttl).await?;
+        let mut writes = vec![Write::Put(key.clone(), new)];
+        writes.extend(guard.writes);
         let settled = if quota::concerns(&api.storage.view(), &admitted) {
-            quota::propose(&api.admission, &admitted, conditions.all.clone(), write).await?
+            quota::propose(&api.admission, &admitted, conditions.all.clone(), writes).await?
         } else {
             admitted.object = Value::Null;
-            api.storage.propose(cx.origin(), conditions.all.clone(), vec![write]).await?
+            api.storage.propose(cx.origin(), conditions.all.clone(), writes).await?
         };
         match settled {
             Proposed::Applied(objects) => {
@@ -162,7 +161,7 @@ pub async fn create_value(
                 let failed = conditions.meaning(precondition);
                 let again = match failed {
                     FailedPrecondition::Name => generated,
-                    FailedPrecondition::Allocated => true,
+                    FailedPrecondition::Allocated | FailedPrecondition::Guard => true,
                     FailedPrecondition::Namespace | FailedPrecondition::Definition => false,
                 };
                 let may_retry = again && attempt < MAX_ATTEMPTS;
@@ -234,10 +233,12 @@ enum FailedPrecondition {
     Definition,
     /// An allocated address or port.
     Allocated,
+    /// The state on which an admission plugin has decided.
+    Guard,
 }
 
 impl Conditions {
-    fn of(kind: &Kind, key: &Key, allocated: Vec<Precondition>) -> Self {
+    fn of(kind: &Kind, key: &Key, allocated: Vec<Precondition>, guards: Vec<Precondition>) -> Self {
         let mut conditions = vec![(FailedPrecondition::Name, Precondition::Absent(key.clone()))];
         if kind.namespaced {
             let live = Precondition::Live(namespace_key(&key.namespace));
@@ -251,6 +252,7 @@ impl Conditions {
         conditions.extend(
             allocated.into_iter().map(|condition| (FailedPrecondition::Allocated, condition)),
         );
+        conditions.extend(guards.into_iter().map(|guard| (FailedPrecondition::Guard, guard)));
         let (about, all) = conditions.into_iter().unzip();
         Self { all, about }
     }
@@ -277,6 +279,11 @@ impl FailedPrecondition {
             FailedPrecondition::Definition => terminating(),
             FailedPrecondition::Allocated => {
                 let why = "an IP address or port was allocated concurrently";
+                ApiError::conflict(group, plural, &key.name, why)
+            }
+            FailedPrecondition::Guard => {
+                let why =
+                    "the objects that admission checked changed concurrently; please try again";
                 ApiError::conflict(group, plural, &key.name, why)
             }
         }

@@ -3,7 +3,7 @@
 use super::create::{Created, create_value, decode_object};
 use super::metadata;
 use super::respond::{respond, respond_value};
-use crate::admission::{self, Attributes, Operation, quota};
+use crate::admission::{self, Attributes, Guard, Operation, quota};
 use crate::authz;
 use crate::context::Cx;
 use crate::core::Core;
@@ -318,15 +318,17 @@ async fn try_modify(
     }
     let mut preconditions = vec![Precondition::RevisionIs(key.clone(), current.revision)];
     preconditions.extend(prepared.wanted);
-    let write = Write::Put(key.clone(), new);
+    preconditions.extend(prepared.guard.preconditions);
+    let mut writes = vec![Write::Put(key.clone(), new)];
+    writes.extend(prepared.guard.writes);
     let settled =
         if quota::measures(&api.admission.context, kind, change.subresource, &key.namespace) {
             let operation = (Operation::Update, change.subresource);
             let charged = Attributes::of(cx, kind, None, operation, prepared.value, false);
-            quota::propose(&api.admission, &charged.with_old(&old), preconditions, write).await?
+            quota::propose(&api.admission, &charged.with_old(&old), preconditions, writes).await?
         } else {
             drop((old, prepared.value));
-            api.storage.propose(cx.origin(), preconditions, vec![write]).await?
+            api.storage.propose(cx.origin(), preconditions, writes).await?
         };
     match settled {
         Proposed::Applied(objects) => {
@@ -362,6 +364,7 @@ fn check_lock(kind: &Kind, key: &Key, current: &Object, new: &Value) -> Result<(
 struct Prepared {
     value: Value,
     wanted: Vec<Precondition>,
+    guard: Guard,
 }
 
 async fn prepare(
@@ -378,7 +381,7 @@ async fn prepare(
     if change.trusted {
         metadata::prepare_update(&mut new, old);
         track(cx, kind, change, &mut new, old)?;
-        return Ok(Prepared { value: new, wanted: Vec::new() });
+        return Ok(Prepared { value: new, wanted: Vec::new(), guard: Guard::default() });
     }
     schema::apply_defaults(kind.schema(), id, &mut new);
     kind.strategy.default(&mut new);
@@ -421,7 +424,7 @@ async fn prepare(
     api.admission.validate(&admitted).await?;
     admission_view.put(kind, &mut new, &mut admitted.object);
     ignore_new_times(&mut new, old);
-    Ok(Prepared { value: new, wanted })
+    Ok(Prepared { value: new, wanted, guard: admitted.take_guard() })
 }
 
 /// The old object as admission sees it: the object itself, or its Scale for a scale update.

@@ -28,6 +28,7 @@ mod limits;
 mod local;
 mod membership;
 mod objects;
+mod ownership;
 mod plans;
 mod policies;
 mod proxy;

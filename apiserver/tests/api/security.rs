@@ -12,6 +12,7 @@
 //! | Endpoints with loopback or link-local addresses (2020-8555) | api/src/registry/endpoint*.rs | endpoints_with_local_addresses_are_rejected |
 //! | Request smuggling after an upgrade (2018-1002105) | src/proxy/kubelet.rs: only a 101 joins two connections | proxy.rs a_rejected_upgrade_is_returned_unchanged |
 //! | A tenant that reaches a node, or the images, caches and volumes of another namespace | src/server/tenancy, kubelet/src/tenants.rs | tenancy::route only_the_listed_routes_of_an_agent_are_served_and_only_for_the_own_namespace, e2e tenants |
+//! | Two tenants that claim one host or network concurrently | src/admission/ownership/intents.rs | ownership.rs |
 //! | exec by GET | src/proxy/kubelet.rs `authorize_create` | get_permission_does_not_allow_exec |
 //! | Path injection in the node proxy (`%3F`, `%2F`, `..`) | src/http/request_info.rs `segments`; what follows `proxy` is forwarded unchanged | proxy.rs node_proxy_keeps_escapes_and_rejects_traversal, access.rs ambiguous_and_unknown_paths_are_rejected |
 //! | Authorized for one object, given another (2019-11247, 2022-3162) | src/http/request_info.rs | request_info: the_authorizers_input_is_the_storage_key |

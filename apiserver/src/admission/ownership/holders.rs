@@ -8,7 +8,7 @@ use rkube_api::extensions::ownership::{
     Claim, HOST_BINDING, INTERNAL_PREFIX, NetworkStatus, Restrictions, STORED_NETWORK_KEY, admitted,
 };
 use rkube_api::object::{annotation, name, text};
-use rkube_store::{Scope, View};
+use rkube_store::{Object, Scope, View};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ pub struct Holder {
     pub source: Source,
     claim: Claim,
     pub object: Arc<Value>,
+    pub stored: Arc<Object>,
 }
 
 /// The holders of some names. The owner of each precedes its other holders.
@@ -46,8 +47,13 @@ impl Holders {
                     Arc::new(serde_json::from_slice(&stored.json()).map_err(ApiError::internal)?);
                 let held = source.claims(view, &object).into_iter();
                 for claim in held.filter(|held| claims.iter().any(|claim| claim.overlaps(held))) {
-                    let namespace = stored.key.namespace.to_string();
-                    holders.push(Holder { namespace, source, claim, object: Arc::clone(&object) });
+                    holders.push(Holder {
+                        namespace: stored.key.namespace.to_string(),
+                        source,
+                        claim,
+                        object: Arc::clone(&object),
+                        stored: Arc::clone(&stored),
+                    });
                 }
             }
         }
@@ -65,6 +71,11 @@ impl Holders {
     /// Whether a namespace holds exactly this name.
     pub fn includes(&self, namespace: &str, claim: &Claim) -> bool {
         self.members().any(|holder| holder.namespace == namespace && holder.claim == *claim)
+    }
+
+    /// A namespace's first holder of exactly this name. It is an alias only if the namespace has no other holder.
+    pub fn first_of(&self, namespace: &str, claim: &Claim) -> Option<&Holder> {
+        self.0.iter().find(|holder| holder.namespace == namespace && holder.claim == *claim)
     }
 
     fn members(&self) -> impl Iterator<Item = &Holder> {

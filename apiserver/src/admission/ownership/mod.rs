@@ -1,9 +1,17 @@
 //! Admission of the claims to hosts and shared networks. [`rkube_api::extensions::ownership`] has the guarantees.
+//!
+//! The write follows the check, and the store applies it only if the check still holds:
+//!
+//! - A claim that another object of the namespace already makes requires that object to be unchanged.
+//! - Any other claim goes through [`intents`].
+//! - An exempt request has no precondition, because it would also be admitted after every concurrent one.
 
 mod holders;
+mod intents;
 mod sources;
 
 pub use holders::network_status;
+pub use intents::INTENTS;
 pub(super) use sources::Source;
 
 use super::PluginContext;
@@ -13,11 +21,13 @@ use super::pod_security::is_confined;
 use crate::authz::{self, Authorizer};
 use crate::identity::Identity;
 use holders::{Holder, Holders};
+use intents::Intent;
 use rkube_api::ApiError;
 use rkube_api::extensions::ownership::Claim;
 use rkube_api::object::list;
-use rkube_store::{Scope, View};
+use rkube_store::{Key, Precondition, Scope, View};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 pub struct NameOwnership;
 
@@ -67,7 +77,39 @@ async fn admit(
     }
     // A member that lags must not take a name for free.
     let view = context.storage.fresh_view().await?;
-    request.check(&view, &claims)
+    let basis = request.check(&view, &claims)?;
+    // An exclusive port makes its namespace no holder, so a concurrent claim would also be admitted after it.
+    if a.dry_run || source == Source::ExclusivePort {
+        return Ok(());
+    }
+    let unchanged =
+        basis.holders.into_iter().map(|(key, revision)| Precondition::RevisionIs(key, revision));
+    a.guard.lock().preconditions.extend(unchanged);
+    if basis.unheld.is_empty() {
+        return Ok(());
+    }
+    let intent = Intent::new(&a.namespace, source, &basis.unheld);
+    let (view, of_intent) = intent.announce(&context.storage, a).await?;
+    request.check(&view, &basis.unheld)?;
+    let mut guard = a.guard.lock();
+    guard.preconditions.extend(of_intent.preconditions);
+    guard.writes.extend(of_intent.writes);
+    Ok(())
+}
+
+/// The state on which a successful check depends.
+#[derive(Default)]
+struct Basis {
+    /// The revisions of the namespace's objects that already make some of the claims.
+    holders: BTreeMap<Key, u64>,
+    /// The other claims.
+    unheld: Vec<Claim>,
+}
+
+impl Basis {
+    fn add_holder(&mut self, holder: &Holder) {
+        self.holders.insert(holder.stored.key.clone(), holder.stored.revision);
+    }
 }
 
 struct Request<'a> {
@@ -117,7 +159,7 @@ impl Request<'_> {
         }
     }
 
-    fn check(&self, view: &View, claims: &[Claim]) -> Result<(), ApiError> {
+    fn check(&self, view: &View, claims: &[Claim]) -> Result<Basis, ApiError> {
         let namespace = self.a.namespace.as_str();
         // Reading all pods of the namespace for each new one would take quadratic time.
         let mut sources = Source::of_claims(claims);
@@ -126,18 +168,27 @@ impl Request<'_> {
         own.retain(|holder| !self.is_held_for_another_gateway(holder));
         let is_admission = self.source == Source::Admissions;
         let needs_more_than_holding = is_admission || self.source == Source::ExclusivePort;
-        let new = Vec::from_iter(
-            claims
-                .iter()
-                .filter(|claim| needs_more_than_holding || !own.includes(namespace, claim)),
-        );
+        let mut basis = Basis::default();
+        let mut new = Vec::new();
+        for claim in claims {
+            match own.first_of(namespace, claim) {
+                Some(holder) if !needs_more_than_holding => basis.add_holder(holder),
+                _ => new.push(claim),
+            }
+        }
         if new.is_empty() {
-            return Ok(());
+            return Ok(basis);
         }
         let mut holders = Holders::read(view, claims, None)?;
+        holders.retain(|holder| !self.is_held_for_another_gateway(holder));
+        for &claim in &new {
+            match holders.first_of(namespace, claim) {
+                Some(holder) if self.excludes_no_more_than(holder) => basis.add_holder(holder),
+                _ => basis.unheld.push(claim.clone()),
+            }
+        }
         holders
             .retain(|holder| self.source.competes_with(holder.source) && !self.is_parent(holder));
-        holders.retain(|holder| !self.is_held_for_another_gateway(holder));
         let may_write = |owner: &str| self.may_write(owner);
         for claim in new {
             if is_admission
@@ -153,7 +204,12 @@ impl Request<'_> {
                 return Err(self.a.forbidden(claim.rejection(owner, namespace)));
             }
         }
-        Ok(())
+        Ok(basis)
+    }
+
+    /// Whether a holder of the same name competes with all that the request would. An alias tolerates other aliases.
+    fn excludes_no_more_than(&self, holder: &Holder) -> bool {
+        holder.source != Source::Aliases || self.source == Source::Aliases
     }
 
     /// Whether a holder is a Gateway of the namespace to which a route attaches. Its `allowedRoutes` are its consent.

@@ -6,9 +6,11 @@ pub(super) const SECRETS: &str = "secrets";
 const SHARED_KEYS: &str = "sharedkeys";
 /// Leases change every few seconds and explain nothing.
 const LEASES: &str = "leases.coordination.k8s.io";
+/// The prefix of the API server's internal records, which no API serves.
+const INTERNAL_PREFIX: &str = "rkube/";
 
 pub(super) fn is_omitted(resource: &str) -> bool {
-    matches!(resource, LEASES | SHARED_KEYS)
+    matches!(resource, LEASES | SHARED_KEYS) || resource.starts_with(INTERNAL_PREFIX)
 }
 
 /// True if objects of the resource have bytes that must not enter the journal.
