@@ -1,12 +1,13 @@
 //! What a rule returns: the state of an object, and the faults behind it.
 
 use crate::object::ObjectRef;
-use crate::quotation::Quotation;
+use crate::quotation::{Quotation, pseudonym};
 use crate::remedy::Remedy;
 use jiff::Timestamp;
 use rkube_wire::diagnostics::ALMOST_FULL_REASON;
 use rkube_wire::silences::Subject;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// How serious a finding is. The worst sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,10 +33,13 @@ pub struct Finding {
     /// The container, port or reference that has the fault. Findings with equal code, object and part are merged.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub part: String,
+    /// What stands for a part that may contain a secret.
+    #[serde(skip)]
+    pub pseudonym: Option<String>,
     /// One sentence without a final period. The output puts the object before it.
     pub cause: String,
-    /// The parts of the cause and of the remedies that repeat a command line, a query or a program's output. They may
-    /// contain secrets.
+    /// The parts of the cause and of the remedies that repeat a container's settings, a log or a program's output. They
+    /// may contain secrets.
     #[serde(skip)]
     pub quotations: Vec<Quotation>,
     pub evidence: Vec<String>,
@@ -105,6 +109,7 @@ impl Finding {
             code: code.into(),
             object: object.into(),
             part: String::new(),
+            pseudonym: None,
             cause: cause.into(),
             quotations: Vec::new(),
             evidence: Vec::new(),
@@ -133,6 +138,11 @@ impl Finding {
         Finding { part: part.into(), ..self }
     }
 
+    /// Sets a part that may contain a secret. `object` is the finding's object.
+    pub fn secret_part(self, object: &Value, part: &str) -> Self {
+        Finding { pseudonym: Some(pseudonym(object, part)), ..self.part(part) }
+    }
+
     pub fn since(self, since: Option<Timestamp>) -> Self {
         Finding { since, ..self }
     }
@@ -152,10 +162,12 @@ impl Finding {
     /// Marks the causes in an error message of rkube, which may end with a program's output. Its first clause is rkube's.
     pub fn quoting_causes_in(self, message: &str) -> Self {
         let (_, causes) = message.split_once(": ").unwrap_or_default();
-        self.with_quotation(Quotation::of_causes(causes))
+        // A rule may split the message at any semicolon, into a cause and a remedy.
+        let clauses = causes.split("; ").map(str::trim);
+        clauses.map(Quotation::of_causes).fold(self, Finding::with_quotation)
     }
 
-    /// Replaces the quotations.
+    /// Replaces the quotations and a secret part.
     pub fn without_quotations(mut self) -> Self {
         let mut quotations = std::mem::take(&mut self.quotations);
         // One may be a part of another.
@@ -163,8 +175,11 @@ impl Finding {
         let actions = self.remedies.iter_mut().map(|remedy| &mut remedy.action);
         for text in [&mut self.cause, &mut self.part].into_iter().chain(actions) {
             for quotation in &quotations {
-                *text = text.replace(&quotation.text, &quotation.replacement);
+                *text = quotation.replace_in(text);
             }
+        }
+        if let Some(pseudonym) = self.pseudonym.take() {
+            self.part = pseudonym;
         }
         self
     }

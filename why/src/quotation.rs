@@ -1,10 +1,13 @@
-//! The parts of a finding that repeat a command line, a query or a program's output. They may contain secrets.
+//! The parts of a finding that repeat a container's settings, a log or a program's output. They may contain secrets.
+
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 const OMITTED: &str = "[omitted]";
 
 /// Errors of object stores, of restic and of the system, in the order of preference. Each is a constant, so it reveals
 /// nothing else of the output that contains it.
-const WELL_KNOWN_ERRORS: [&str; 13] = [
+const WELL_KNOWN_ERRORS: [&str; 14] = [
     "Access Denied",
     "Access Key Id you provided does not exist",
     "signature we calculated does not match",
@@ -18,6 +21,7 @@ const WELL_KNOWN_ERRORS: [&str; 13] = [
     "no such host",
     "connection refused",
     "i/o timeout",
+    "the installed containerd fails",
 ];
 
 #[derive(Clone, Debug, PartialEq)]
@@ -42,4 +46,31 @@ impl Quotation {
         };
         Quotation { text: causes.into(), replacement }
     }
+
+    /// Replaces the quotation, except within a longer word: the host `db` is not quoted in `mariadb`.
+    pub(crate) fn replace_in(&self, text: &str) -> String {
+        let splits_word = |at: usize| {
+            let (before, after) = text.split_at(at);
+            before.ends_with(char::is_alphanumeric) && after.starts_with(char::is_alphanumeric)
+        };
+        let mut replaced = String::new();
+        let mut copied = 0;
+        for (start, found) in text.match_indices(&self.text) {
+            let end = start + found.len();
+            if !splits_word(start) && !splits_word(end) {
+                replaced.push_str(&text[copied..start]);
+                replaced.push_str(&self.replacement);
+                copied = end;
+            }
+        }
+        replaced + &text[copied..]
+    }
+}
+
+/// Stands for a text of an object, and differs from the pseudonym of any other text. The object's uid is the salt: no
+/// finding contains it, so the recipient of a finding cannot test guesses of the text.
+pub(crate) fn pseudonym(object: &Value, text: &str) -> String {
+    let uid = &object["metadata"]["uid"];
+    let digest = Sha256::digest(format!("{uid}/{text}"));
+    format!("{OMITTED} {}", rkube_api::hex(&digest[..8]))
 }

@@ -177,7 +177,7 @@ fn backups(cluster: &Cluster<'_>, map: &Value) -> Vec<Finding> {
 fn failed_backup(map: &Value, member: &str, failure: &str) -> Finding {
     let cause = format!("member {member} failed to back up the cluster: {failure}");
     let remedy = Remedy::new("correct what the message names; it tries again every minute");
-    Finding::error("BackupFailed", map, cause).remedy(remedy)
+    Finding::error("BackupFailed", map, cause).quoting_causes_in(failure).remedy(remedy)
 }
 
 fn overdue_backup(map: &Value, member: &str, due: Timestamp) -> Finding {

@@ -57,6 +57,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
                 object,
                 format!("reports {}", condition_text(first)),
             )
+            .quoting(text(&first["message"]))
             .all_evidence(rest.iter().map(|c| condition_text(c)).chain(warnings))
             .since(time(&first["lastTransitionTime"]))
             .remedy(inspect(object)),
@@ -65,6 +66,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         None if !conditions.is_empty() => diagnosis.details.extend(warnings),
         None => diagnosis.findings.extend(warnings.split_first().map(|(first, rest)| {
             Finding::warning("WarningEvent", object, format!("has the {first}"))
+                .quoting_causes_in(first)
                 .all_evidence(rest.to_vec())
                 .remedy(inspect(object))
         })),

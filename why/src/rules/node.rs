@@ -211,7 +211,28 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
             .warning_if(!node_conditions::ERRORS.contains(&kind))
             .remedy(Remedy::new(advice)),
     };
+    let finding = quoting_output(finding, kind, message);
     Some(finding.part(kind).since(time(&condition["lastTransitionTime"])))
+}
+
+/// Marks the output of other programs in the message of a condition.
+fn quoting_output(finding: Finding, kind: &str, message: &str) -> Finding {
+    match kind {
+        // The agent writes these messages without the output of any program.
+        node_conditions::CLOCK_SKEW
+        | node_conditions::DISK_ALMOST_FULL
+        | node_conditions::DISK_FAILED
+        | node_conditions::DUPLICATE_AGENT
+        | node_conditions::NODE_IP_MISSING
+        | node_conditions::NOT_SERVING
+        | node_conditions::POD_NETWORK_BLOCKED
+        | node_conditions::PROXY_FIREWALLED => finding,
+        "Ready" | "PodStartStalled" | node_conditions::HOST_MISCONFIGURED => {
+            finding.quoting_causes_in(message)
+        }
+        // Another program may have written the whole message, such as a line of the kernel's log.
+        _ => message.splitn(2, "; ").fold(finding, Finding::quoting),
+    }
 }
 
 /// Reports the node of a pod that is not ready, if the node is the cause.

@@ -19,10 +19,10 @@ pub fn credentials(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress) -> 
     let basic = &options.access.basic;
     let within = namespace(object);
     for name in BTreeSet::from_iter(options.secrets()) {
-        let mut report = |effect: &str, why: &str, action: &str| {
+        let finding = |effect: &str, why: &str, action: &str| {
             let cause = format!("{effect}, because secret/{name} {why}");
             let finding = Finding::error("IngressCredentialsInvalid", object, cause);
-            findings.push(finding.part(format!("secret/{name} {why}")).remedy(Remedy::new(action)));
+            finding.part(format!("secret/{name} {why}")).remedy(Remedy::new(action))
         };
         const UNAVAILABLE: &str = "requests get 503";
         let secret = match cluster.secret_with_values(within, name) {
@@ -35,36 +35,40 @@ pub fn credentials(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress) -> 
                     }
                     None => "create the Secret".into(),
                 };
-                report(UNAVAILABLE, "does not exist", &action);
+                findings.push(finding(UNAVAILABLE, "does not exist", &action));
                 continue;
             }
         };
         if basic.secret.as_deref() == Some(name) {
             let users = htpasswd::users(&secret, basic.is_map).inspect_err(|why| {
-                report(UNAVAILABLE, why, "store the output of `htpasswd -nB USER` in the key auth");
+                let action = "store the output of `htpasswd -nB USER` in the key auth";
+                findings.push(finding(UNAVAILABLE, why, action));
             });
             for (user, _) in
                 users.iter().flatten().filter(|(_, hash)| htpasswd::scheme(hash).is_none())
             {
                 let why = format!("has an unsupported hash for the user {user:?}");
-                report("a user cannot log in", &why, "create the hash with `htpasswd -B`");
+                let found =
+                    finding("a user cannot log in", &why, "create the hash with `htpasswd -B`");
+                let part = found.part.clone();
+                findings.push(found.secret_part(object, &part).quoting(format!("{user:?}")));
             }
         }
         if options.client_auth.secret.as_deref() == Some(name) {
             let data = secret.data.unwrap_or_default();
             if data.get("ca.crt").and_then(|bundle| Leaf::parse(&bundle.0)).is_none() {
-                report(
+                findings.push(finding(
                     UNAVAILABLE,
                     "has no certificate in ca.crt",
                     "store the clients' CA in ca.crt",
-                );
+                ));
             } else if data.contains_key("ca.crl") {
                 let why = "has a revocation list, which rkube does not support";
-                report(
+                findings.push(finding(
                     UNAVAILABLE,
                     why,
                     "remove ca.crl, and replace the CA to revoke certificates",
-                );
+                ));
             }
         }
     }

@@ -453,13 +453,10 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
     }
     let scratch =
         SCRATCH_DIRECTORIES.into_iter().find(|d| std::path::Path::new(path).starts_with(d));
+    let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     let mount = scratch.map(|root| {
         // Only the directory that is written is replaced, because the application may expect it to exist.
-        let directory = path
-            .rsplit_once('/')
-            .map(|(parent, _)| parent)
-            .filter(|p| p.len() > root.len())
-            .unwrap_or(root);
+        let directory = if parent.len() > root.len() { parent } else { root };
         let volume = format!("scratch{}", root.replace('/', "-"));
         let action = format!("mount an emptyDir volume at {directory}");
         workload.mount_empty_dir(action, name, &volume, directory, json!({}))
@@ -472,7 +469,7 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
             writable,
         )
     });
-    finding("its root file system").remedy(remedy)
+    finding("its root file system").quoting(parent).remedy(remedy)
 }
 
 fn denied<'a>(case: &Case<'_, 'a>, container: Container<'a>, path: &str, is_bind: bool) -> Finding {

@@ -62,7 +62,7 @@ pub fn unknown(case: &Case) -> Vec<Finding> {
             });
             findings.extend(finding.map(|finding| {
                 finding
-                    .part(*host)
+                    .secret_part(case.workload.object, host)
                     .log(excerpt(line))
                     .warning_if(container.is_ready() && container.restarts() == 0)
             }));
@@ -97,7 +97,7 @@ fn without_cluster_dns(case: &Case, container: Container, host: &str) -> Option<
     let remedy = case
         .workload
         .patch_spec(format!("set dnsPolicy to {policy}"), json!({"dnsPolicy": policy}));
-    Some(Finding::error("ClusterDnsNotUsed", &case.workload, cause).remedy(remedy))
+    Some(Finding::error("ClusterDnsNotUsed", &case.workload, cause).quoting(host).remedy(remedy))
 }
 
 /// Reports a failed lookup of Docker's name for the machine.
@@ -296,8 +296,15 @@ fn finding(
     };
     let cause =
         format!("{container} uses the host {host}, but {fault}{}", suggestion(better.as_deref()));
-    let finding =
-        Finding::error("UnknownHost", workload, cause).part(host).all_evidence(place).log(line);
+    // What looks like a host may be a piece of a password, and the suggestion resembles it.
+    let finding = Finding::error("UnknownHost", workload, cause)
+        .secret_part(workload.object, host)
+        .quoting(host)
+        .quoting(service)
+        .quoting(if within == case.namespace() { "" } else { within })
+        .quoting(better.as_deref().unwrap_or_default())
+        .all_evidence(place)
+        .log(line);
     let is_mild = !is_confirmed || is_ready(case.pod) && better.is_none();
     Some(finding.remedy(replace.unwrap_or_else(otherwise)).warning_if(is_mild))
 }

@@ -7,6 +7,7 @@ mod later;
 mod mistakes;
 mod network;
 mod protection;
+mod quotations;
 mod reports;
 mod workloads;
 

@@ -117,6 +117,18 @@ fn backups_of_a_volume_that_are_missing_for_a_day_are_an_error() {
 }
 
 #[test]
+fn response_of_the_store_is_omitted_from_a_failed_backup_of_the_cluster() {
+    let status = json!({"due": ago(HOUR), "failure": "failed to upload: Access Denied for SECRET"});
+    let map = config_map(backups::CONFIG_MAP, json!({"m0": status.to_string()}));
+    let report = Fake::new([system_namespace(), map]).respond(MEMBERS, members(3, 0)).survey();
+    let finding = report.findings.into_iter().find(|finding| finding.code == "BackupFailed");
+    assert_eq!(
+        finding.unwrap().without_quotations().cause,
+        "member m0 failed to back up the cluster: failed to upload: Access Denied [omitted]"
+    );
+}
+
+#[test]
 fn backups_of_the_cluster_that_are_missing_for_a_day_are_an_error() {
     let status = |hours: i64, failure: Option<&str>| {
         json!({"due": ago(hours * HOUR), "failure": failure}).to_string()
