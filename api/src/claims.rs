@@ -58,6 +58,8 @@ pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 pub const OPERATION: &str = "rkube.dev/operation";
 /// On a local volume: its data is about to be replaced or moved, so no pod may start with it, and its location may change.
 pub const SWITCHING: &str = "rkube.dev/switching";
+/// On a claim: it was created for the restore of a backup, so no pod may start with it until a restore has succeeded.
+pub const AWAITS_RESTORE: &str = "rkube.dev/awaits-restore";
 /// On a claim: the class to which its built-in volume was converted. See [`is_conversion`].
 pub const CONVERTED_TO: &str = "rkube.dev/converted-to";
 /// On a claim: `paused`, `live` or `none`.
@@ -116,6 +118,23 @@ pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, uid: &str) -> Resul
     let namespace = text(&claim.metadata.namespace);
     let name = text(&claim.metadata.name);
     Err(format!("PVC {namespace}/{name} was not created for pod {pod} (pod is not owner)"))
+}
+
+/// See [`AWAITS_RESTORE`].
+pub fn awaits_restore(claim: &PersistentVolumeClaim) -> bool {
+    !annotation(&claim.metadata, AWAITS_RESTORE).is_empty()
+}
+
+/// Checks that a pod would not start on the empty volume of a claim that awaits its restore.
+///
+/// # Errors
+/// A message for the pod's status or events.
+pub fn check_is_restored(claim: &PersistentVolumeClaim) -> Result<(), String> {
+    if !awaits_restore(claim) {
+        return Ok(());
+    }
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    Err(format!("claim {name} waits for the restore of its backup"))
 }
 
 /// The claim's `spec.volumeName`; empty if unset.

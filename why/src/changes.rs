@@ -44,6 +44,7 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("VolumeAlmostFull", &[]),
     ("VolumeFull", &[]),
     ("VolumeLost", &[]),
+    ("RestoreUnfinished", &[]),
     ("BackupFailed", &[]),
     ("BackupOverdue", &[]),
     ("BackupProblem", &[]),

@@ -68,6 +68,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/operation",              "PersistentVolume",                        &[Storage],           Status),
     row("rkube.dev/switching",              "PersistentVolume",                        &[Storage],           Status),
     row("rkube.dev/decision.v1",            "Lease",                                   &[Storage],           Status),
+    row("rkube.dev/awaits-restore",         "PersistentVolumeClaim",                   &[Rkubectl, Storage], Status),
     row("rkube.dev/converted-to",           "PersistentVolumeClaim",                   &[Storage],           Status),
     row("rkube.dev/backup-status.v1",       "PersistentVolumeClaim",                   &[Storage],           Status),
     row("rkube.dev/activities.v1",          "PersistentVolumeClaim",                   &[Storage],           VolatileStatus),
@@ -159,6 +160,11 @@ pub fn content(key: &str) -> Content {
         return annotation.content;
     }
     if UPSTREAM_STATUS.iter().any(|pattern| key_matches(pattern, key)) { Status } else { Setting }
+}
+
+/// Whether an annotation is one of rkube's own settings.
+pub fn is_own_setting(key: &str) -> bool {
+    ANNOTATIONS.iter().any(|row| row.key == key && row.content == Setting)
 }
 
 /// Whether an annotation is any sort of status.

@@ -3,7 +3,7 @@
 //! A claim and its namespace are gone by the time that its volume is reclaimed. The built-in provisioner therefore records
 //! an [`Owner`] on each bound volume, and passes a [`DeletedClaim`] to the node that keeps the data.
 
-use super::annotations::{ANNOTATIONS, Content};
+use super::annotations::is_own_setting;
 use crate::claims;
 use crate::object::typed::annotation;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -28,6 +28,9 @@ pub struct Owner {
     pub namespace_uid: Option<String>,
     /// Whether the volume is anonymous or ephemeral, so that its data is erased with the claim.
     pub is_disposable: bool,
+    /// Whether the claim was created for a restore that has not succeeded, so that the volume is no newer than a backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Only rkube's own settings.
@@ -41,11 +44,10 @@ impl Owner {
         let purpose = labels.get(COMPOSE_VOLUME).map_or("", String::as_str);
         let is_disposable = ANONYMOUS_PURPOSES.contains(&purpose) || claims::is_ephemeral(claim);
         let mut annotations = claim.metadata.annotations.clone().unwrap_or_default();
-        annotations.retain(|key, _| {
-            ANNOTATIONS.iter().any(|row| row.key == key && row.content == Content::Setting)
-        });
+        annotations.retain(|key, _| is_own_setting(key));
+        let awaits_restore = claims::awaits_restore(claim);
         let claim_uid = claim.metadata.uid.clone().unwrap_or_default();
-        Owner { claim_uid, namespace_uid, is_disposable, labels, annotations }
+        Owner { claim_uid, namespace_uid, is_disposable, awaits_restore, labels, annotations }
     }
 
     /// `None` if the volume has no valid record of the claim in its `claimRef`.

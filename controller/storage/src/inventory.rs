@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
-use rkube_api::claims::{self, LOCAL_NODE};
+use rkube_api::claims::{self, LOCAL_NODE, awaits_restore};
 use rkube_api::extensions::standby::{Policy, Roles};
 use rkube_api::object::typed::{annotation, is_finished, is_node_ready, is_node_unreachable};
 use rkube_runtime::{Cached, Caches, Index, ObjectKey};
@@ -97,6 +97,10 @@ impl<'a> LocalClaim<'a> {
 
 /// Admission rejects an unknown mode. One from before an upgrade gets the safe default.
 pub fn mode(claim: &PersistentVolumeClaim) -> Mode {
+    // The empty volume would become the newest backup.
+    if awaits_restore(claim) {
+        return Mode::None;
+    }
     Mode::parse(annotation(&claim.metadata, MODE)).unwrap_or(Mode::Paused)
 }
 

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use rkube_api::claims::{LOCAL_NODE, capacity, is_unlimited};
+use rkube_api::claims::{LOCAL_NODE, awaits_restore, capacity, is_unlimited};
 use rkube_api::object::typed::annotation;
 use rkube_wire::volumes::settings::{Settings, Suspension};
 use rkube_wire::volumes::tasks::Task;
@@ -72,6 +72,7 @@ fn of_claim(
     let not_covered = match (local, why_disabled) {
         (Err(kind), _) => Some(kind.to_string()),
         (Ok(_), Some(reason)) => Some(reason.into()),
+        (Ok(_), None) if awaits_restore(claim) => Some("it waits for a restore".into()),
         (Ok(_), None) if mode(claim) == Mode::None => Some("rkube.dev/backup is none".into()),
         (Ok(_), None) => None,
     };

@@ -6,6 +6,7 @@
 //! - All claims of the selection get their new data or none does, and replaced data is kept; see [`crate::switch`].
 //! - [`Source::BackupIfLost`] replaces nothing unless the data of every claim in the set is lost. A volume that exists and
 //!   cannot be opened is not lost, and neither is one whose node does not respond.
+//! - A claim keeps its [`AWAITS_RESTORE`], which prevents the start of pods, until its data has been replaced.
 //! - A restore is rejected if the target node is known to have diverged data of a claim, which would be replaced too.
 //! - If any volume was lost or damaged, the outcome is [`Outcome::Recovered`]. A standby then sets its copy aside, because
 //!   that copy may be newer than the backup.
@@ -29,7 +30,7 @@ use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
-use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
+use rkube_api::claims::{self, AWAITS_RESTORE, LOCAL_PROVISIONER, SELECTED_NODE};
 use rkube_api::quantity::Quantity;
 use rkube_runtime::EventType;
 use rkube_streaming::link::{Lost, Receiver};
@@ -101,6 +102,9 @@ pub async fn replace(
     let restore = Restore { cluster, inventory, switch: &switch, items: &items, only_if_lost };
     let mut target = switch.connect(node).await?;
     let lines = switch.run(node, restore.execute(&mut target, from_user)).await?;
+    for item in &items {
+        item.release_pods(cluster).await?;
+    }
     for item in &items {
         item.record(cluster).await?;
         item.raise_request(cluster).await?;
@@ -252,6 +256,21 @@ impl Item<'_> {
         let has_shrunk =
             claims::requested(self.local.claim).is_some_and(|request| request < size_at_backup);
         (is_same_claim && has_same_class && has_shrunk).then_some(size_at_backup)
+    }
+
+    async fn release_pods(&self, cluster: &Cluster) -> Result<()> {
+        if !claims::awaits_restore(self.local.claim) {
+            return Ok(());
+        }
+        let ClaimId { namespace, name, uid } = ClaimId::of(self.local.claim);
+        let release = |latest: &PersistentVolumeClaim| {
+            let is_same_claim = ClaimId::of(latest).uid == uid;
+            Ok(is_same_claim.then(|| json!({"metadata": {"annotations": {AWAITS_RESTORE: null}}})))
+        };
+        let result = update(&cluster.claims(namespace), name, release).await;
+        result.map(drop).with_context(|| {
+            format!("claim {name} is restored, but releasing its pods failed; repeat the command")
+        })
     }
 
     /// Notes in the claim's status which backup it has got. The restore has succeeded, so a failure is only a warning.

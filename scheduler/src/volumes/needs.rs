@@ -11,8 +11,8 @@ use crate::pod::{PodClaim, PodInfo};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use rkube_api::claims::{
-    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, SWITCHING, check_owner, class_of_claim,
-    preference_key, suits, volume_name,
+    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, SWITCHING, check_is_restored, check_owner,
+    class_of_claim, preference_key, suits, volume_name,
 };
 use rkube_api::extensions::standby;
 use rkube_api::object::typed::annotation;
@@ -229,7 +229,7 @@ impl UnboundClaim {
     }
 }
 
-/// The claim, if the pod can use it at all. The error messages are upstream's.
+/// The claim, if the pod can use it at all. The error messages are upstream's, where it has the same check.
 fn usable<'v>(
     pod: &PodInfo,
     one: &PodClaim,
@@ -258,6 +258,7 @@ fn usable<'v>(
     if one.is_own {
         check_owner(claim, &pod.key.to_string(), &pod.uid)?;
     }
+    check_is_restored(claim)?;
     Ok(claim)
 }
 

@@ -29,11 +29,24 @@ sets() {
     pair_has Tuesday Tuesday
     is "$from $from" "$(node table) $(node journal)"
 
-    k delete deploy/pair pvc/table pvc/journal
-    volume purge --yes
-    prints 'journal created' volume restore table
-    pair_has Monday Monday
+    k annotate pvc table rkube.dev/backup-command='echo a,b'
+    volume backup table
+    k scale deploy/pair --replicas=0
     k delete pvc table journal
+    volume purge --yes
+    k scale deploy/pair --replicas=1
+    # A failed restore must not let the waiting pod start on an empty volume.
+    packs=$(echo backups/volumes/*/default/table/*/data)
+    cp -a "$packs" intact
+    for pack in $(find "$packs" -type f); do printf damage | dd of="$pack" conv=notrunc; done
+    rejects 'journal created' volume restore table
+    prints 'waits for the restore of its backup' k get pods -l app=pair -o jsonpath='{..message}'
+    retry 'k why deploy/pair | grep "volume restore"'
+    rm -r "$packs" && mv intact "$packs"
+    prints 'journal restored' volume restore table --yes
+    retry "in_pair 'grep Tuesday /table/text && grep Tuesday /journal/text'"
+    is 'echo a,b' "$(k get pvc table -o jsonpath='{.metadata.annotations.rkube\.dev/backup-command}')"
+    k delete deploy/pair pvc/table pvc/journal
 }
 
 sparse_files() {
@@ -46,6 +59,13 @@ sparse_files() {
     volume restore indexes --yes
     rm -rf copy && mkdir copy && volume export indexes | tar -xC copy --xattrs
     is "$(digest indexes) kept" "$(digest copy) $(attribute copy/3)"
+    # Debian 12 has restic 0.14, and Debian 13 a version that keeps such a link.
+    ln -s "$(printf 'caf\351')" indexes/link
+    tar -cC indexes link | volume import indexes --yes
+    volume backup indexes >reported 2>&1
+    volume restore indexes --yes
+    volume export indexes | tar -xC copy
+    [ "$(readlink copy/link)" = "$(readlink indexes/link)" ] || grep 'link "link" is not UTF-8' reported
     k delete pvc indexes
 }
 

@@ -4,10 +4,18 @@
 //! and form a set. An application may be unable to use volumes from different moments, so a set is restored together.
 
 use super::tasks::Snapshot;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use rkube_api::claims::AWAITS_RESTORE;
+use rkube_api::extensions::annotations::is_own_setting;
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// A larger [`Metadata`] is not recorded, because all tags of a snapshot must fit into one argument of restic.
+const MAX_METADATA_BYTES: usize = 32 << 10;
 
 /// A claim's part of a set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -95,6 +103,36 @@ pub struct Template {
     pub access_modes: Vec<String>,
     /// The label that keeps the volumes of a Compose project on one node.
     pub group: Option<String>,
+    #[serde(default)]
+    pub metadata: Metadata,
+}
+
+/// A claim's labels, and the annotations that are rkube's own settings.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub struct Metadata {
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+}
+
+impl Metadata {
+    fn of_claim(claim: &Value) -> Option<Self> {
+        let mut metadata = Metadata::deserialize(&claim["metadata"]).ok()?;
+        metadata.annotations.retain(|key, _| is_own_setting(key));
+        Some(metadata)
+    }
+
+    fn of_snapshot(snapshot: &Snapshot) -> Option<Self> {
+        let json = STANDARD.decode(snapshot.values("metadata").next()?).ok()?;
+        serde_json::from_slice(&json).ok()
+    }
+
+    /// The value is encoded, because restic splits tags at commas.
+    fn tag(&self) -> Option<String> {
+        let json = json!(self).to_string();
+        let is_recorded = *self != Metadata::default() && json.len() <= MAX_METADATA_BYTES;
+        is_recorded.then(|| Snapshot::tag("metadata", &STANDARD.encode(json)))
+    }
 }
 
 impl Template {
@@ -106,6 +144,7 @@ impl Template {
             size: spec["resources"]["requests"]["storage"].as_str()?.into(),
             access_modes: Vec::deserialize(&spec["accessModes"]).ok()?,
             group: claim["metadata"]["labels"][VOLUME_GROUP].as_str().map(String::from),
+            metadata: Metadata::of_claim(claim)?,
         })
     }
 
@@ -115,6 +154,7 @@ impl Template {
             size: snapshot.values("size").next()?.into(),
             access_modes: snapshot.values("access").map(String::from).collect(),
             group: snapshot.values("group").next().map(String::from),
+            metadata: Metadata::of_snapshot(snapshot).unwrap_or_default(),
         })
     }
 
@@ -122,15 +162,19 @@ impl Template {
         let mut tags = vec![Snapshot::tag("class", &self.class), Snapshot::tag("size", &self.size)];
         tags.extend(self.access_modes.iter().map(|mode| Snapshot::tag("access", mode)));
         tags.extend(self.group.iter().map(|group| Snapshot::tag("group", group)));
+        tags.extend(self.metadata.tag());
         tags
     }
 
+    /// A claim that no pod can use before it has been restored.
     pub fn claim(&self, name: &str) -> Value {
-        let labels = self.group.as_ref().map(|group| json!({VOLUME_GROUP: group}));
+        let Metadata { mut labels, mut annotations } = self.metadata.clone();
+        labels.extend(self.group.clone().map(|group| (VOLUME_GROUP.into(), group)));
+        annotations.insert(AWAITS_RESTORE.into(), "true".into());
         json!({
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
-            "metadata": {"name": name, "labels": labels},
+            "metadata": {"name": name, "labels": labels, "annotations": annotations},
             "spec": {
                 "storageClassName": self.class,
                 "accessModes": self.access_modes,
@@ -143,21 +187,43 @@ impl Template {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_api::claims::{BACKUP_COMMAND, SELECTED_NODE};
+
+    fn claim(labels: Value, annotations: Value) -> Value {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data", "labels": labels, "annotations": annotations},
+            "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce", "ReadOnlyMany"],
+                "resources": {"requests": {"storage": "1Gi"}}}})
+    }
+
+    fn created_from(tags: &str) -> Value {
+        let tags = tags.split(',').map(String::from).collect();
+        let snapshot =
+            Snapshot { id: "1".into(), time: Timestamp::UNIX_EPOCH, tags, hostname: None };
+        Template::of_snapshot(&snapshot).unwrap().claim("data")
+    }
 
     #[test]
     fn claim_is_created_again_from_the_tags_of_its_snapshot() {
-        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
-            "metadata": {"name": "data", "labels": {VOLUME_GROUP: "shop"}},
-            "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce", "ReadOnlyMany"],
-                "resources": {"requests": {"storage": "1Gi"}}}});
-        let tags = Template::of_claim(&claim).unwrap().tags();
+        let labels = json!({VOLUME_GROUP: "shop", "app": "db"});
+        let command = "pg_dump -t a,b > /data/dump ";
+        let annotations = json!({BACKUP_COMMAND: command, SELECTED_NODE: "a", "note": "text"});
+        let tags = Template::of_claim(&claim(labels.clone(), annotations)).unwrap().tags();
+        let expected = claim(labels, json!({BACKUP_COMMAND: command, AWAITS_RESTORE: "true"}));
+        assert_eq!(created_from(&tags.join(",")), expected);
+    }
+
+    #[test]
+    fn oversized_metadata_leaves_the_tags_of_earlier_releases() {
+        let labels = json!({VOLUME_GROUP: "shop"});
+        let annotations = json!({BACKUP_COMMAND: "x".repeat(MAX_METADATA_BYTES)});
+        let tags =
+            Template::of_claim(&claim(labels.clone(), annotations)).unwrap().tags().join(",");
         assert_eq!(
-            tags.join(" "),
-            "class=local size=1Gi access=ReadWriteOnce access=ReadOnlyMany group=shop"
+            tags,
+            "class=local,size=1Gi,access=ReadWriteOnce,access=ReadOnlyMany,group=shop"
         );
-        let snapshot =
-            Snapshot { id: "1".into(), time: Timestamp::UNIX_EPOCH, tags, hostname: None };
-        assert_eq!(Template::of_snapshot(&snapshot).unwrap().claim("data"), claim);
+        assert_eq!(created_from(&tags), claim(labels, json!({AWAITS_RESTORE: "true"})));
     }
 
     #[test]

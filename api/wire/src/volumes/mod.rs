@@ -18,7 +18,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-pub use backup::{Backup, Counterpart, Template, Unclaimed};
+pub use backup::{Backup, Counterpart, Metadata, Template, Unclaimed};
 pub use rkube_api::claims::{BACKUP_COMMAND as COMMAND, BACKUP_MODE as MODE};
 
 pub const PATH: &str = "/rkube/v1/volumes";

@@ -3,13 +3,14 @@
 use super::call::{call, perform, switch, switch_without_waiting};
 use super::{claim_name, deleted, effect, get};
 use futures::future::join_all;
+use rkube_api::claims::AWAITS_RESTORE;
 use rkube_api::extensions::compose;
 use rkube_api::kinds::{CLAIM, NAMESPACE};
 use rkube_api::object;
 use rkube_cli::context::Context;
 use rkube_cli::error::{Error, Result, found};
 use rkube_wire::volumes::deleted::{Deleted, Listing};
-use rkube_wire::volumes::{Action, Backup, Row, Source, Status, Template, Unclaimed};
+use rkube_wire::volumes::{Action, Backup, Metadata, Row, Source, Status, Template, Unclaimed};
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]
@@ -61,7 +62,10 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
         }
         return deleted::restore(ctx, &listing, &chosen, args.yes).await;
     }
-    let backup = select(ctx, namespace, name, &args, claim.is_some()).await?;
+    // A claim that an unfinished restore has created stands for the deleted one.
+    let has_own_data =
+        claim.as_ref().is_some_and(|claim| object::annotation(claim, AWAITS_RESTORE).is_empty());
+    let backup = select(ctx, namespace, name, &args, has_own_data).await?;
     if let Some(new) = &args.into {
         return restore_into(ctx, namespace, name, claim.as_ref(), &backup, new).await;
     }
@@ -133,7 +137,7 @@ fn select_deleted(
         }
         return Ok(named.cloned());
     }
-    let Some(newest) = candidates.next_back() else {
+    let Some(newest) = candidates.rfind(|deleted| !deleted.data.claim.owner.awaits_restore) else {
         if claim.is_none() {
             deleted::warn_of_gaps(ctx, listing);
         }
@@ -177,7 +181,7 @@ async fn select(
     namespace: &str,
     name: &str,
     args: &RestoreArgs,
-    exists: bool,
+    has_own_data: bool,
 ) -> Result<Backup> {
     let mut backups: Vec<Backup> = match &args.from {
         Some(id) => Vec::from_iter(find_by_id(ctx, namespace, name, id).await?),
@@ -192,9 +196,10 @@ async fn select(
     let selected = match &args.from {
         Some(_) => backups.first(),
         None => {
-            // A claim that exists gets the backup of a deleted one only by its ID.
-            let own =
-                Vec::from_iter(backups.iter().filter(|backup| !exists || !backup.claim_deleted));
+            // A claim with its own data gets the backup of a deleted one only by its ID.
+            let own = Vec::from_iter(
+                backups.iter().filter(|backup| !has_own_data || !backup.claim_deleted),
+            );
             let (newest, warning) = Backup::newest(&own);
             if let Some(warning) = warning {
                 ctx.io.warn(&warning);
@@ -271,6 +276,8 @@ async fn restore_into(
         return Err(Error::msg("previous data can be restored only into its own claim"));
     }
     let template = claim.and_then(Template::of_claim).or_else(|| backup.template.clone());
+    // The labels would give the copy to the original's owner, such as a Compose project.
+    let template = template.map(|template| Template { metadata: Metadata::default(), ..template });
     create(ctx, namespace, new, template.as_ref()).await?;
     let source = Source::Backup { claim: name.into(), id: backup.id.clone() };
     let result = perform(ctx, namespace, new, Action::Replace(source)).await;
@@ -376,8 +383,8 @@ mod tests {
         let (io, ..) = Io::memory("");
         let http = Http::new(kube::Client::new(service, "default"), io.clone(), "https://test");
         let ctx = Context::with_http(Default::default(), io, http);
-        let size = "1Gi".into();
-        let template = Template { class: "local".into(), size, access_modes: vec![], group: None };
+        let template = json!({"class": "local", "size": "1Gi", "accessModes": []});
+        let template: Template = serde_json::from_value(template).unwrap();
         for claim in ["pages", "uploads"] {
             create(&ctx, "wiki", claim, Some(&template)).await.unwrap();
         }

@@ -48,6 +48,8 @@ pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Optio
     if claim.metadata.deletion_timestamp.is_some() && phase != Some("Running") {
         bail!("PVC {name:?} is being deleted");
     }
+    // A pod with a `nodeName` has not passed the scheduler's check.
+    claims::check_is_restored(&claim).map_err(anyhow::Error::msg)?;
     let bound_to = bound_volume(&claim)?.to_owned();
     let volume = objects.volume(&bound_to).await?;
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());

@@ -11,12 +11,12 @@ use crate::rules::{scheduling, status};
 use crate::{Diagnosis, Finding, Remedy, rescue};
 use jiff::SignedDuration;
 use rkube_api::claims::{
-    DEFAULT_CLASS, LOCAL_NODE, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS, PROVISIONER,
-    SELECTED_NODE, find_class,
+    AWAITS_RESTORE, DEFAULT_CLASS, LOCAL_NODE, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS,
+    PROVISIONER, SELECTED_NODE, find_class,
 };
 use rkube_api::kinds;
 use rkube_api::object::{
-    condition, controller, is_finished, is_terminating, list, name, namespace, text,
+    annotation, condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };
 use rkube_api::selector::LabelSelector;
 use rkube_wire::diagnostics::{ALMOST_FULL_REASON, VOLUME_FAILED_REASON};
@@ -40,6 +40,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
             .findings
             .extend(still_used(cluster, claim).or_else(|| status::stuck_deletion(cluster, claim)));
         diagnosis.in_progress = diagnosis.findings.is_empty();
+    } else if let Some(finding) = awaits_restore(claim) {
+        diagnosis.findings.push(finding);
     } else if phase == "Bound" {
         expansion(cluster, claim, &mut diagnosis);
         diagnosis.findings.extend(node_gone(cluster, claim));
@@ -54,6 +56,19 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
         waiting(cluster, claim, &mut diagnosis);
     }
     diagnosis
+}
+
+fn awaits_restore(claim: &Value) -> Option<Finding> {
+    if annotation(claim, AWAITS_RESTORE).is_empty() {
+        return None;
+    }
+    let cause = "no pod can use it until its backup has been restored";
+    let repeat = Remedy::new("if `rkubectl volume list` shows no running restore, repeat it");
+    let repeat = repeat.run(namespace(claim), "volume restore {}", &[name(claim)]);
+    let release = Remedy::new("or let pods use the volume as it is, which is probably empty");
+    let removal = format!("{AWAITS_RESTORE}-");
+    let release = release.run(namespace(claim), "annotate pvc {} {}", &[name(claim), &removal]);
+    Some(Finding::warning("RestoreUnfinished", claim, cause).remedy(repeat).remedy(release))
 }
 
 /// The node repeats its event while the claim stays that full. The event is outdated after an expansion, and
@@ -133,6 +148,9 @@ fn waiting<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagnosi
 pub fn of_pod<'a>(cluster: &Cluster<'a>, claim: &'a Value, pod: &Value) -> Option<Finding> {
     if is_terminating(claim) {
         return still_used(cluster, claim).or_else(|| status::stuck_deletion(cluster, claim));
+    }
+    if let Some(finding) = awaits_restore(claim) {
+        return Some(finding);
     }
     let set = controller(pod)
         .filter(|owner| owner["kind"] == "StatefulSet" && name(claim).ends_with(name(pod)));
@@ -399,8 +417,13 @@ fn failed(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     let event = *cluster.warnings(claim).first()?;
     let remedy =
         Remedy::new("correct what the message names; recreate the claim to change its spec");
-    let cause = format!("it has no volume: {}", text(&event["message"]));
-    Some(Finding::error("ProvisioningFailed", claim, cause).remedy(remedy))
+    let message = text(&event["message"]);
+    let cause = format!("it has no volume: {message}");
+    Some(
+        Finding::error("ProvisioningFailed", claim, cause)
+            .quoting_causes_in(message)
+            .remedy(remedy),
+    )
 }
 
 /// Reports a claim that its provisioner should have served by now.
@@ -466,6 +489,7 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
     let offline = if needs_stop { pods.first() } else { None };
     let remedy = offline.and_then(|pod| while_stopped(&Workload::of(cluster, pod), claim));
     let finding = Finding::warning("VolumeResizeStuck", claim, format!("{state}: {why}"))
+        .quoting_causes_in(text(&reported["message"]))
         .evidence(format!("condition {}", text(&reported["type"])))
         .all_evidence((!users.is_empty()).then(|| format!("it is used by {users}")))
         .since(time(&reported["lastTransitionTime"]));

@@ -246,6 +246,8 @@ fn unbound_claim_reports_what_is_missing() {
         |phase: &str| claim(json!({"spec": {"volumeName": "v"}, "status": {"phase": phase}}), &[]);
     assert_finds(&named("Pending"), "VolumeNotFound", &[]);
     assert_finds(&named("Lost"), "VolumeLost", &[]);
+    let held = json!({"metadata": {"annotations": {rkube_api::claims::AWAITS_RESTORE: "true"}}});
+    assert_finds(&claim(held, &[]), "RestoreUnfinished", &["volume restore", "awaits-restore-"]);
 }
 
 #[test]
