@@ -259,8 +259,16 @@ impl<'a> Destination<'a> {
         Ok(snapshots.iter().rfind(is_confirmed).with_context(failed)?.short_id())
     }
 
-    /// Reports holes that this node could not restore.
+    /// Reports a link that restic has changed, or holes that this node could not restore.
     fn why_unrestorable(&self, stage: &Stage, created: &Created) -> Result<Option<String>> {
+        if let Some(link) = &stage.pass.non_utf8_link
+            && !self.restic.keeps_link_targets()?
+        {
+            return Ok(Some(format!(
+                "the target of the symbolic link {link:?} is not UTF-8, and this version of restic has saved another \
+                 one; install restic 0.16 or later on every node"
+            )));
+        }
         let holes = created.bytes.saturating_sub(stage.pass.bytes);
         let do_holes_fit = holes <= self.session.context.volumes.spare_bytes();
         if do_holes_fit || self.restic.restores_holes()? {

@@ -98,18 +98,29 @@ impl<'a> Restic<'a> {
         Ok(Restic { session, repository, cache: session.context.volumes.scratch()? })
     }
 
-    /// Earlier versions cannot open the repositories that later ones create.
-    fn check_version(&self) -> Result<()> {
+    /// This node's version, if it is earlier than 0.`minor_version`.
+    fn version_before(&self, minor_version: u32) -> Result<Option<String>> {
         let output = self.query(&["version"])?;
         let version = output.split_whitespace().nth(1).unwrap_or_default();
         let numbers =
             Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()));
-        let is_too_old = matches!(numbers[..], [0, minor, ..] if minor < MIN_MINOR_VERSION);
-        ensure!(
-            !is_too_old,
-            "restic {version} is too old; install 0.{MIN_MINOR_VERSION} or later on every node"
-        );
+        let is_earlier = matches!(numbers[..], [0, minor, ..] if minor < minor_version);
+        Ok(is_earlier.then(|| version.to_owned()))
+    }
+
+    /// Earlier versions cannot open the repositories that later ones create.
+    fn check_version(&self) -> Result<()> {
+        if let Some(version) = self.version_before(MIN_MINOR_VERSION)? {
+            bail!(
+                "restic {version} is too old; install 0.{MIN_MINOR_VERSION} or later on every node"
+            );
+        }
         Ok(())
+    }
+
+    /// False for the versions before 0.16, which replace the bytes of a link's target that are not valid UTF-8.
+    pub fn keeps_link_targets(&self) -> Result<bool> {
+        Ok(self.version_before(16)?.is_none())
     }
 
     fn program(&self, arguments: &[&str]) -> Result<Program> {

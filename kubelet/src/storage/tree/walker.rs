@@ -37,6 +37,8 @@ pub struct Pass {
     pub bytes: u64,
     /// A later pass has the same value only if nothing has changed. `None` if an entry was not settled.
     pub fingerprint: Option<u128>,
+    /// A symbolic link whose target is not valid UTF-8.
+    pub non_utf8_link: Option<PathBuf>,
 }
 
 impl Walker {
@@ -95,6 +97,9 @@ impl Walk<'_, '_> {
             return Ok(has_changed);
         }
         self.found.bytes += metadata.blocks() * 512;
+        if metadata.is_symlink() && entry.target()?.to_str().is_none() {
+            self.found.non_utf8_link = Some(path.into());
+        }
         if metadata.is_dir() {
             has_changed = self.visit_directory(entry, path, has_changed)?;
         } else if has_changed {
