@@ -27,9 +27,9 @@ case $1 in
         RKUBE_SOAK_ROUNDS=${ROUNDS:-1000} RKUBE_SOAK_SEED=$random_seed on_nodes soak
         ;;
     shop) RKUBE_SHOP_KILLS=${KILLS:-20} RKUBE_SHOP_SEED=$random_seed on_nodes e2e no_order_is_lost ;;
-    volumes) RKUBE_VOLUME_ROUNDS=${ROUNDS:-20} on_nodes e2e volume_backups:: ;;
+    volumes) RKUBE_VOLUME_ROUNDS=${ROUNDS:-20} on_nodes e2e --include-ignored volume_backups:: ;;
     standby) RKUBE_VOLUME_ROUNDS=${ROUNDS:-100} on_nodes e2e --include-ignored standby_volumes:: ;;
-    operator-machines) RKUBE_SOAK_MINUTES=${MINUTES:-120} RKUBE_SOAK_SEED=$random_seed on_nodes e2e random_volumes:: ;;
+    operator-machines) RKUBE_SOAK_MINUTES=${MINUTES:-120} RKUBE_SOAK_SEED=$random_seed on_nodes e2e --ignored random_volumes:: ;;
     compose)
         RKUBE_SOAK_STEPS=${STEPS:-5000} RKUBE_SOAK_SEED=$random_seed RKUBE_SHRINK_MINUTES=30 on_nodes e2e random_compose::
         ;;

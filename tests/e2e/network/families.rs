@@ -14,7 +14,7 @@ use serde_json::json;
 
 pub const TESTS: &[StandaloneTest] = &[
     ("dual_stack_reaches_everything_over_both_ip_families", both),
-    ("ipv6_only_works_over_vxlan", ipv6_alone),
+    ("ipv6_only_works_over_vxlan (make soak NAME=waits)", ipv6_alone),
     ("wireguard_encapsulates_all_pod_traffic (make soak NAME=waits)", wireguard),
 ];
 

@@ -15,13 +15,11 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-pub const TESTS: &[StandaloneTest] = &[("random_operations_lose_no_data", random_operations)];
+pub const TESTS: &[StandaloneTest] =
+    &[("random_operations_lose_no_data (make soak NAME=operator-machines)", random_operations)];
 
-/// Its first steps add a node, move a standby volume, write, lose a disk and restore the cluster.
-const SHORT_SEED: u64 = 16;
-const SHORT_STEPS: usize = 5;
-/// A soak then continues with the next seed on new machines.
-const SOAK_STEPS: usize = 40;
+/// The test then continues with the next seed on new machines.
+const STEPS_PER_SEED: usize = 40;
 /// An automatic failover can take 90 s.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,13 +33,11 @@ pub fn variable(name: &str) -> Option<u64> {
 }
 
 fn random_operations() {
-    let first_seed = variable("RKUBE_SOAK_SEED").unwrap_or(SHORT_SEED);
-    let Some(minutes) = variable("RKUBE_SOAK_MINUTES") else {
-        return run_seed(first_seed, |count| count < SHORT_STEPS);
-    };
+    let first_seed = variable("RKUBE_SOAK_SEED").expect("RKUBE_SOAK_SEED");
+    let minutes = variable("RKUBE_SOAK_MINUTES").expect("RKUBE_SOAK_MINUTES");
     let end = Instant::now() + Duration::from_secs(minutes * 60);
     for seed in (first_seed..).take_while(|_| Instant::now() < end) {
-        run_seed(seed, |count| count < SOAK_STEPS && Instant::now() < end);
+        run_seed(seed, |count| count < STEPS_PER_SEED && Instant::now() < end);
     }
 }
 

@@ -13,7 +13,7 @@ pub const DATABASES: MachinesTests = MachinesTests {
         }),
         ("databases_survive_a_drain", |machines| on_a(machines, "switch_over")),
         ("databases_survive_a_loss_of_power", loss_of_power),
-        ("databases_survive_a_partition", partition),
+        ("databases_survive_a_partition (make soak NAME=standby)", partition),
         ("deleted_claims_leave_no_copy", |machines| on_a(machines, "delete_databases")),
     ],
 };
@@ -34,7 +34,7 @@ pub const LEDGER: MachinesTests = MachinesTests {
 pub const FULL_DISKS: MachinesTests = MachinesTests {
     start: start_with_own_disks,
     tests: &[
-        ("a_full_disk_of_the_standby_loses_nothing", full_standby),
+        ("a_full_disk_of_the_standby_loses_nothing (make soak NAME=standby)", full_standby),
         ("a_full_disk_of_the_primary_loses_nothing", full_primary),
         ("a_drain_by_kubectl_loses_nothing", drain_by_kubectl),
         ("a_failed_disk_of_the_primary_causes_a_failover (make soak NAME=standby)", failed_disk),

@@ -38,11 +38,15 @@ pub const IN_A_DIRECTORY: MachinesTests = MachinesTests {
 pub const INTERRUPTED: MachinesTests = MachinesTests {
     start: start_with_two_backups,
     tests: &[
-        ("interrupted_backups_lose_nothing", |machines| interrupt(machines, BACKUP_INTERRUPTIONS)),
+        ("interrupted_backups_lose_nothing (make soak NAME=volumes)", |machines| {
+            interrupt(machines, BACKUP_INTERRUPTIONS)
+        }),
         ("interrupted_restores_lose_nothing", |machines| {
             interrupt(machines, RESTORE_INTERRUPTIONS)
         }),
-        ("interrupted_moves_lose_nothing", |machines| interrupt(machines, MOVE_INTERRUPTIONS)),
+        ("interrupted_moves_lose_nothing (make soak NAME=volumes)", |machines| {
+            interrupt(machines, MOVE_INTERRUPTIONS)
+        }),
         ("a_committed_operation_is_completed", |machines| on_a(machines, "committed_operation")),
     ],
 };
@@ -51,7 +55,10 @@ pub const IN_A_BUCKET: MachinesTests = MachinesTests {
     start: start_with_a_bucket,
     tests: &[
         ("busy_postgres_is_restored_from_a_bucket", |machines| on_a(machines, "postgres")),
-        ("postgres_survives_the_loss_of_all_machines", loss_of_all_machines),
+        (
+            "postgres_survives_the_loss_of_all_machines (make soak NAME=volumes)",
+            loss_of_all_machines,
+        ),
     ],
 };
 
