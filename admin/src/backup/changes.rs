@@ -65,7 +65,7 @@ impl Fingerprint {
 fn significant_objects(view: &View) -> Vec<Arc<Object>> {
     let mut objects = Vec::new();
     for (resource, _) in view.resources() {
-        if !RECORDS.contains(&&*resource) {
+        if !RECORDS.contains(&&*resource) && !Key::is_internal(&resource) {
             let scope = Scope::all(&resource);
             objects.extend(view.range(&scope, None).filter(|object| !is_routine(object)));
         }

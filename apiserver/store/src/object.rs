@@ -14,8 +14,7 @@ use std::sync::{Arc, OnceLock};
 /// Keys are ordered by resource, then namespace, then name, so that a list is a range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
-    /// For example `pods` or `deployments.apps`. Names under `rkube/` are for the caller's internal records
-    /// (allocations).
+    /// For example `pods` or `deployments.apps`. See also [`Key::is_internal`].
     pub resource: Arc<str>,
     /// Empty for cluster scope.
     pub namespace: Arc<str>,
@@ -26,6 +25,11 @@ impl Key {
     /// Creates a key. The namespace is empty for cluster scope.
     pub fn new(resource: &str, namespace: &str, name: &str) -> Self {
         Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
+    }
+
+    /// Whether a resource has the caller's internal records, which no API serves.
+    pub fn is_internal(resource: &str) -> bool {
+        resource.starts_with("rkube/")
     }
 
     /// Stores an object's JSON in the group of its replicas, whose names differ only after the last dash.

@@ -50,9 +50,8 @@ fn combine<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Versions> {
 pub fn of_user(outcome: &Outcome) -> Vec<Edit> {
     let is_edit = |change: &&Change| {
         let key = &change.object().key;
-        let is_allocation =
-            key.resource.starts_with("rkube/") || key.resource.starts_with("ipaddresses.");
-        change.by_user && !is_allocation
+        let is_allocation = key.resource.starts_with("ipaddresses.");
+        change.by_user && !is_allocation && !Key::is_internal(&key.resource)
     };
     let edit = |(before, after): Versions| {
         let Some(old) = before else {
