@@ -1,6 +1,6 @@
 //! The markup of the fields in which two versions of an object differ. diff.css styles it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::terminal::escape;
 use rkube_why::object::counted;
 use rkube_wire::diff::{Diff, FieldChange, HIDDEN};
@@ -12,12 +12,12 @@ const MAX_BYTES: usize = 20_000;
 /// Shorter values share a line with their path.
 const MAX_INLINE_BYTES: usize = 60;
 
-pub fn fields(diff: &Diff) -> Markup {
+pub fn fields(diff: &Diff) -> Html {
     fields_within(diff, MAX_BYTES)
 }
 
 /// Like [`fields`], for a page with many differences. Fields after `max_bytes` of text are only counted.
-pub fn fields_within(diff: &Diff, max_bytes: usize) -> Markup {
+pub fn fields_within(diff: &Diff, max_bytes: usize) -> Html {
     let mut bytes = 0;
     let fits = |field: &&FieldChange| {
         let fits = bytes < max_bytes;
@@ -48,7 +48,7 @@ pub fn texts(field: &FieldChange) -> impl Iterator<Item = &str> {
     [&field.path].into_iter().chain(&field.old).chain(&field.new).chain(&field.lines).map(|s| &**s)
 }
 
-fn field(field: &FieldChange) -> Markup {
+fn field(field: &FieldChange) -> Html {
     let old = field.old.as_deref();
     let new = field.new.as_deref();
     let is_inline = field.lines.is_empty()

@@ -2,7 +2,7 @@
 
 use crate::ui::{self, Tone};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::{number, text};
 use rkube_api::text::shortened;
 use rkube_why::ObjectRef;
@@ -50,7 +50,7 @@ pub fn newest_first<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<&'a Even
 }
 
 /// The body of a panel. `with_objects` adds the object of each event.
-pub fn list(events: &[&Event], with_objects: bool) -> Markup {
+pub fn list(events: &[&Event], with_objects: bool) -> Html {
     if events.is_empty() {
         return html! { p.muted { "No recent events." } };
     }

@@ -1,14 +1,16 @@
 //! Icons, each one stroked SVG path on a grid of 16 by 16.
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Icon(&'static str);
 
 /// An icon is decorative: the text beside it has its meaning.
-impl Render for Icon {
-    fn render(&self) -> Markup {
-        html! { svg.icon viewBox="0 0 16 16" aria-hidden="true" { path d=(self.0) {} } }
+impl ToHtml for Icon {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
+            svg.icon viewBox="0 0 16 16" aria-hidden="true" { path d=(self.0) {} }
+        });
     }
 }
 

@@ -7,7 +7,7 @@ use crate::source::Loaded;
 use crate::ui::{self, Tone};
 use crate::watch::Objects;
 use crate::{action, views};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_cli::error::Error;
 use serde::de::IgnoredAny;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -76,7 +76,7 @@ pub fn render(page: &Page) -> View {
     View { title: format!("{title} · rkube"), body }
 }
 
-fn navigation(page: &Page) -> Markup {
+fn navigation(page: &Page) -> Html {
     let route = &page.route;
     let segments = page.route.segments();
     let shortcut = SHORTCUTS.iter().find(|(.., resource)| segments == ["resources", resource]);
@@ -108,7 +108,7 @@ fn namespaces(page: &Page) -> Loaded<Objects<()>> {
     page.watch("/api/v1/namespaces", |_: IgnoredAny| Some(()))
 }
 
-fn namespace_choice(page: &Page) -> Markup {
+fn namespace_choice(page: &Page) -> Html {
     let chosen = page.route.param("ns");
     let namespaces = namespaces(page);
     // The page of one object has no counterpart in another namespace.
@@ -139,7 +139,7 @@ fn namespace_choice(page: &Page) -> Markup {
 }
 
 /// Leads a user who may read only some namespaces from the view of all to their own.
-fn own_namespace(page: &Page) -> Markup {
+fn own_namespace(page: &Page) -> Html {
     let shows_all = page.route.namespace().is_none() && page.route.segments().len() <= 1;
     let namespaces = namespaces(page);
     let is_denied =
@@ -158,7 +158,7 @@ fn own_namespace(page: &Page) -> Markup {
 }
 
 /// The user's name, if the server reports it.
-fn user(page: &Page) -> Markup {
+fn user(page: &Page) -> Html {
     let name = page.source("user", async |feed| {
         feed.set(feed.http().user_name().await?);
         Ok(())

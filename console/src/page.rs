@@ -3,7 +3,7 @@
 use crate::console::Console;
 use crate::route::Route;
 use crate::source::{Feed, Loaded, Missing, Sources};
-use maud::Markup;
+use maud::Html;
 use rkube_cli::discovery::{self, ApiResource};
 use rkube_cli::error::{Error, Result};
 use std::rc::Rc;
@@ -23,7 +23,7 @@ pub struct View {
     /// The title of the browser tab.
     pub title: String,
     /// The content of `<main>`, which has one `<h1>`.
-    pub body: Markup,
+    pub body: Html,
 }
 
 impl Page {

@@ -4,7 +4,7 @@ use crate::command::{Command, Prepared};
 use crate::console::Console;
 use crate::diff;
 use crate::ui::{self, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::terminal::escape;
 use rkube_cli::context::Context;
 use rkube_cli::error::Result;
@@ -50,12 +50,12 @@ pub async fn simulate(console: &Console, command: Command) -> Result<Option<Simu
 }
 
 /// The changes of a report and their consequences. Objects in `namespace` are shown without it.
-pub fn report(report: &Report, namespace: &str) -> Markup {
+pub fn report(report: &Report, namespace: &str) -> Html {
     let mut bytes = 0;
     let changes = report.changes.iter().map(|entry| change(entry, namespace));
     let changes = Vec::from_iter(changes.take_while(|markup| {
         let fits = bytes < MAX_CHANGES_BYTES;
-        bytes += markup.0.len();
+        bytes += ui::length(markup);
         fits
     }));
     let (harmful, others): (Vec<_>, Vec<_>) =
@@ -78,7 +78,7 @@ pub fn report(report: &Report, namespace: &str) -> Markup {
     }
 }
 
-fn change(change: &Change, namespace: &str) -> Markup {
+fn change(change: &Change, namespace: &str) -> Html {
     let tone = match change.action {
         Action::Create => Tone::Ok,
         Action::Update => Tone::Progress,
@@ -97,7 +97,7 @@ fn change(change: &Change, namespace: &str) -> Markup {
     }
 }
 
-fn section(section: &Section) -> Markup {
+fn section(section: &Section) -> Html {
     html! {
         div.consequences {
             h3 { (section.title) }
@@ -109,17 +109,17 @@ fn section(section: &Section) -> Markup {
     }
 }
 
-fn remainder(count: usize) -> Markup {
+fn remainder(count: usize) -> Html {
     html! { @if count > 0 { li.muted { "… and " (count) " more" } } }
 }
 
 /// Stands for a plan or a command that has not finished.
-pub fn waiting(text: &str) -> Markup {
+pub fn waiting(text: &str) -> Html {
     html! { p.waiting { (text) } }
 }
 
 /// What a command printed, under a title.
-pub fn output(tone: Tone, title: &str, text: &str) -> Markup {
+pub fn output(tone: Tone, title: &str, text: &str) -> Html {
     let text = text.trim_end();
     let start = text.len().saturating_sub(MAX_OUTPUT_BYTES);
     let end = (start..text.len()).find_map(|start| text.get(start..)).unwrap_or_default();

@@ -6,7 +6,7 @@ use crate::route::Route;
 use crate::source::Sources;
 use http::{Request, Response};
 use kube::client::Body;
-use maud::Markup;
+use maud::Html;
 use rkube_cli::client::Http;
 use rkube_cli::context::Context;
 use rkube_cli::flags::GlobalFlags;
@@ -44,7 +44,7 @@ pub fn page_with_client(url: &str, client: kube::Client) -> Page {
 }
 
 /// Renders until no source is loading, and returns the HTML.
-pub async fn settled(page: &Page, render: impl Fn(&Page) -> Markup) -> String {
+pub async fn settled(page: &Page, render: impl Fn(&Page) -> Html) -> String {
     let rendering = async {
         loop {
             let html = render(page).into_string();

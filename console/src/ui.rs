@@ -5,7 +5,7 @@ use crate::page::Page;
 use crate::route::Route;
 use crate::source::Missing;
 use jiff::Timestamp;
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 use rkube_cli::error::Error;
 use std::fmt::Display;
 use std::ops::Range;
@@ -46,7 +46,7 @@ impl Tone {
 }
 
 /// The top of a page. `context` stands above the title, and `aside` to its right.
-pub fn header(context: impl Render, title: impl Render, aside: Markup) -> Markup {
+pub fn header(context: impl ToHtml, title: impl ToHtml, aside: Html) -> Html {
     html! {
         header.page-header {
             div { div.context { (context) } h1 tabindex="-1" { (title) } }
@@ -56,16 +56,12 @@ pub fn header(context: impl Render, title: impl Render, aside: Markup) -> Markup
 }
 
 /// A card with a heading, which shows its own placeholder or error.
-pub fn panel(title: &str, body: impl FnOnce() -> Result<Markup, Missing>) -> Markup {
+pub fn panel(title: &str, body: impl FnOnce() -> Result<Html, Missing>) -> Html {
     panel_with(title, html! {}, body)
 }
 
 /// Like [`panel`], with `aside` to the right of the heading.
-pub fn panel_with(
-    title: &str,
-    aside: Markup,
-    body: impl FnOnce() -> Result<Markup, Missing>,
-) -> Markup {
+pub fn panel_with(title: &str, aside: Html, body: impl FnOnce() -> Result<Html, Missing>) -> Html {
     html! {
         section.panel aria-label=(title) data-key=(title) {
             header { h2 { (title) } div.row { (aside) } }
@@ -75,20 +71,25 @@ pub fn panel_with(
 }
 
 /// The markup, or else a placeholder or the error.
-pub fn loaded(body: impl FnOnce() -> Result<Markup, Missing>) -> Markup {
-    body().unwrap_or_else(|missing| missing.render())
+pub fn loaded(body: impl FnOnce() -> Result<Html, Missing>) -> Html {
+    body().unwrap_or_else(|missing| missing.to_html())
 }
 
-impl Render for Missing {
-    fn render(&self) -> Markup {
-        match self.error() {
+/// The length of markup in bytes. maud gives no access to the text of a borrowed [`Html`].
+pub fn length(markup: &Html) -> usize {
+    markup.clone().into_string().len()
+}
+
+impl ToHtml for Missing {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(match self.error() {
             None => html! { div.loading role="status" aria-label="Loading" { i {} i {} i {} } },
             Some(failure) => error(failure),
-        }
+        });
     }
 }
 
-pub fn error(error: &Error) -> Markup {
+pub fn error(error: &Error) -> Html {
     let message = error.unprefixed();
     if error.is_forbidden() {
         callout(Tone::Neutral, icons::LOCK, html! { strong { "Access denied. " } (message) })
@@ -104,16 +105,16 @@ pub fn error(error: &Error) -> Markup {
 }
 
 /// A message in a tinted box.
-pub fn notice(tone: Tone, message: impl Render) -> Markup {
+pub fn notice(tone: Tone, message: impl ToHtml) -> Html {
     callout(tone, tone.icon(), message)
 }
 
-fn callout(tone: Tone, icon: Icon, message: impl Render) -> Markup {
+fn callout(tone: Tone, icon: Icon, message: impl ToHtml) -> Html {
     html! { div.notice.(tone.class()) { (icon) div { (message) } } }
 }
 
 /// A table that scrolls sideways.
-pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
+pub fn table(label: &str, headings: &[&str], rows: Html) -> Html {
     table_with_head(
         label,
         html! { @for heading in headings { th scope="col" { (heading) } } },
@@ -122,7 +123,7 @@ pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
 }
 
 /// A [`table`] whose `th` elements come from the caller.
-pub fn table_with_head(label: &str, head: Markup, rows: Markup) -> Markup {
+pub fn table_with_head(label: &str, head: Html, rows: Html) -> Html {
     html! {
         div.table.list tabindex="0" role="group" aria-label=(label) {
             table { thead { tr { (head) } } tbody { (rows) } }
@@ -131,17 +132,17 @@ pub fn table_with_head(label: &str, head: Markup, rows: Markup) -> Markup {
 }
 
 /// Takes the place of content that does not exist.
-pub fn empty(icon: Icon, title: &str, hint: impl Render) -> Markup {
+pub fn empty(icon: Icon, title: &str, hint: impl ToHtml) -> Html {
     html! { div.empty { (icon) strong { (title) } div { (hint) } } }
 }
 
 /// A status in a colored pill.
-pub fn badge(tone: Tone, text: impl Render) -> Markup {
+pub fn badge(tone: Tone, text: impl ToHtml) -> Html {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
 /// A command line with a button that copies it.
-pub fn command(page: &Page, line: impl Display) -> Markup {
+pub fn command(page: &Page, line: impl Display) -> Html {
     html! {
         div.command {
             code { (page.console.qualify(&line.to_string())) }
@@ -151,17 +152,17 @@ pub fn command(page: &Page, line: impl Display) -> Markup {
 }
 
 /// The time since `time`, such as `5m`. The browser writes the text and keeps it current.
-pub fn age(time: Timestamp) -> Markup {
+pub fn age(time: Timestamp) -> Html {
     html! { time datetime=(time) data-format="age" {} }
 }
 
 /// A time of day in the browser's time zone, with the date unless it is today.
-pub fn clock(time: Timestamp) -> Markup {
+pub fn clock(time: Timestamp) -> Html {
     html! { time datetime=(time) data-format="clock" {} }
 }
 
 /// Links to the parts of a page: icon, label, URL, and whether it is the current one.
-pub fn tabs(tabs: impl IntoIterator<Item = (Icon, &'static str, String, bool)>) -> Markup {
+pub fn tabs(tabs: impl IntoIterator<Item = (Icon, &'static str, String, bool)>) -> Html {
     html! {
         nav.tabs aria-label="Sections" {
             @for (icon, label, url, is_current) in tabs {
@@ -172,7 +173,7 @@ pub fn tabs(tabs: impl IntoIterator<Item = (Icon, &'static str, String, bool)>) 
 }
 
 /// A search field for a query parameter, to be used in a `form data-query`. The key `/` focuses it.
-pub fn search(route: &Route, param: &str, label: &str) -> Markup {
+pub fn search(route: &Route, param: &str, label: &str) -> Html {
     html! {
         label.search {
             (icons::SEARCH)
@@ -183,7 +184,7 @@ pub fn search(route: &Route, param: &str, label: &str) -> Markup {
 }
 
 /// The items that the parameter `page` selects, and links to the neighboring pages.
-pub fn paging(route: &Route, total: usize, page_size: usize) -> (Range<usize>, Markup) {
+pub fn paging(route: &Route, total: usize, page_size: usize) -> (Range<usize>, Html) {
     paging_by(route, "page", total, page_size)
 }
 
@@ -193,7 +194,7 @@ pub fn paging_by(
     param: &str,
     total: usize,
     page_size: usize,
-) -> (Range<usize>, Markup) {
+) -> (Range<usize>, Html) {
     let last = total.div_ceil(page_size).max(1);
     let page = route.param(param).parse().unwrap_or(1).clamp(1, last);
     let range = (page - 1) * page_size..total.min(page * page_size);

@@ -5,7 +5,7 @@ use crate::page::Page;
 use crate::source::{Loaded, Missing};
 use crate::ui::{self, Tone};
 use jiff::{SignedDuration, Timestamp};
-use maud::{Markup, Render};
+use maud::{Html, ToHtml};
 use rkube_api::quantity::Quantity;
 use rkube_api::uri::escape;
 use rkube_cli::client::{Http, query};
@@ -154,11 +154,11 @@ fn pods_path(namespace: &str) -> String {
 }
 
 /// Takes the place of usage that is not available.
-pub fn missing(missing: &Missing) -> Markup {
+pub fn missing(missing: &Missing) -> Html {
     let message = match missing.error().and_then(|error| error.status()).map(|status| status.code) {
         Some(404) => "Usage is not shown, because the cluster has no metrics API (metrics.k8s.io).",
         Some(503) => "Usage is not shown, because the metrics API (metrics.k8s.io) is unavailable.",
-        _ => return missing.render(),
+        _ => return missing.to_html(),
     };
     ui::notice(Tone::Neutral, message)
 }

@@ -5,18 +5,18 @@ use super::{Action, ComposeVerb, KEY, Target};
 use crate::page::Page;
 use crate::plan::{self, Simulated};
 use crate::ui::{self, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::kinds::AUTOSCALER;
 use rkube_cli::error::Result;
 use serde_json::{Value, json};
 
 /// The dialog, if one is open. Every page has it, so that an action outlives the view that started it.
-pub fn dialog(page: &Page) -> Markup {
+pub fn dialog(page: &Page) -> Html {
     let dialogs = page.source(KEY, progress::run);
     html! { @if let Some(dialog) = dialogs.as_ref().ok().and_then(|all| all.shown()) { (render(page, dialog)) } }
 }
 
-fn render(page: &Page, dialog: &Dialog) -> Markup {
+fn render(page: &Page, dialog: &Dialog) -> Html {
     let Dialog { id, action, stage, .. } = dialog;
     let command = action.command();
     let close = json!(Message::Close { id: *id });
@@ -70,7 +70,7 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
 }
 
 /// Warns that an autoscaler will change the number again.
-fn autoscalers(page: &Page, target: &Target) -> Markup {
+fn autoscalers(page: &Page, target: &Target) -> Html {
     let all = page
         .watch(&AUTOSCALER.collection(&target.namespace), |one: Value| Some(one["spec"].clone()));
     let resource = page.resource(&target.resource);
@@ -148,7 +148,7 @@ fn explanation(action: &Action) -> &'static str {
     }
 }
 
-fn outcome(stage: &Stage, namespace: &str) -> Markup {
+fn outcome(stage: &Stage, namespace: &str) -> Html {
     match stage {
         Stage::Planning => plan::waiting("Planning…"),
         Stage::Asking(Preview::None) => html! {},
@@ -162,7 +162,7 @@ fn outcome(stage: &Stage, namespace: &str) -> Markup {
     }
 }
 
-fn preview(simulated: &Result<Option<Simulated>>, namespace: &str) -> Markup {
+fn preview(simulated: &Result<Option<Simulated>>, namespace: &str) -> Html {
     match simulated {
         Ok(Some(Simulated { report, result, notes })) => html! {
             @if let Err(error) = result { (plan::output(Tone::Error, "The command would fail", &error.unprefixed())) }

@@ -13,7 +13,7 @@ use crate::icons::{self, Icon};
 use crate::page::Page;
 use crate::route::is_path_segment;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use progress::Message;
 use rkube_cli::error::{Error, Result};
 use rkube_why::ObjectRef;
@@ -343,16 +343,16 @@ pub fn of_cron_job(target: Target, cron_job: &Value) -> [Action; 2] {
 }
 
 /// A button that opens the dialog for an action, unless the user may not execute it.
-pub fn button(page: &Page, action: &Action) -> Markup {
+pub fn button(page: &Page, action: &Action) -> Html {
     html! { @if !action.is_denied(page) { (sized_button(action, false)) } }
 }
 
 /// Like [`button`], for a row of a table.
-pub fn small_button(page: &Page, action: &Action) -> Markup {
+pub fn small_button(page: &Page, action: &Action) -> Html {
     html! { @if !action.is_denied(page) { (sized_button(action, true)) } }
 }
 
-fn sized_button(action: &Action, is_small: bool) -> Markup {
+fn sized_button(action: &Action, is_small: bool) -> Html {
     let (icon, label) = action.appearance();
     // Without a key, the focus would pass from a button that disappears to the next one.
     html! {

@@ -2,7 +2,7 @@
 
 use super::{AppType, Pod};
 use crate::ui::{self, Tone};
-use maud::{Markup, Render};
+use maud::{Output, ToHtml};
 use rkube_api::extensions::kept::Rest;
 use rkube_api::object::{condition, is_terminating, list, number};
 use rkube_compose_planner::labels;
@@ -20,9 +20,9 @@ pub struct Health {
     pub desired: i64,
 }
 
-impl Render for Health {
-    fn render(&self) -> Markup {
-        ui::badge(self.tone, &self.label)
+impl ToHtml for Health {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(ui::badge(self.tone, &self.label));
     }
 }
 

@@ -14,7 +14,7 @@ use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
 use crate::watch::Objects;
 use jiff::Timestamp;
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{controller, list, name, namespace, text};
 use rkube_api::selector::LabelSelector;
@@ -230,16 +230,16 @@ pub fn template(ty: AppType, object: &Value) -> &Value {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Image(pub String);
 
-impl Render for Image {
-    fn render(&self) -> Markup {
+impl ToHtml for Image {
+    fn append_html_to(&self, output: &mut Output) {
         let short =
             self.0.split_once("@sha256:").and_then(|(name, hex)| Some((name, hex.get(..12)?)));
-        html! {
+        output.push(html! {
             @match short {
                 Some((name, digest)) => span.chip title=(self.0) { (name) "@" (digest) "…" },
                 None => span.chip { (self.0) },
             }
-        }
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::app::{AppId, AppType};
 use crate::page::Page;
 use crate::ui::{self, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::terminal::escape;
 use rkube_why::finding::{Affected, Change};
 use rkube_why::render::short_line;
@@ -29,7 +29,7 @@ pub fn tone(severity: Severity) -> Tone {
 }
 
 /// The findings of a report and what it could not examine, as the body of a panel.
-pub fn list(page: &Page, report: &Report) -> Markup {
+pub fn list(page: &Page, report: &Report) -> Html {
     let (range, paging) = ui::paging_by(&page.route, "findings", report.findings.len(), PAGE_SIZE);
     html! {
         @if !report.findings.is_empty() || !report.hidden.is_empty() {
@@ -45,7 +45,7 @@ pub fn list(page: &Page, report: &Report) -> Markup {
 }
 
 /// The reads that were forbidden or failed.
-fn omissions(report: &Report) -> Markup {
+fn omissions(report: &Report) -> Html {
     let lines = report.omissions();
     let is_conclusive = report.is_conclusive();
     html! {
@@ -58,11 +58,11 @@ fn omissions(report: &Report) -> Markup {
     }
 }
 
-fn more(total: usize) -> Markup {
+fn more(total: usize) -> Html {
     html! { @if total > MAX_LINES { li.muted { "and " (total - MAX_LINES) " more" } } }
 }
 
-fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
+fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Html {
     let Finding { severity, code, object, part, evidence, change, .. } = finding;
     let label = match severity {
         Severity::Error => "Error",
@@ -124,7 +124,7 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
 }
 
 /// Shows the parts between backticks as code.
-fn sentence(text: &str) -> Markup {
+fn sentence(text: &str) -> Html {
     let is_balanced = text.matches('`').count().is_multiple_of(2);
     html! {
         @if is_balanced {
@@ -135,11 +135,11 @@ fn sentence(text: &str) -> Markup {
     }
 }
 
-fn link(page: &Page, object: &ObjectRef) -> Markup {
+fn link(page: &Page, object: &ObjectRef) -> Html {
     html! { a href=(page.route.link_to(object)) { (object) } }
 }
 
-fn affected(page: &Page, finding: &Finding) -> Markup {
+fn affected(page: &Page, finding: &Finding) -> Html {
     let mut groups = BTreeMap::<(&str, &str, &str), Vec<&ObjectRef>>::new();
     for Affected { object, symptom } in &finding.affected {
         groups.entry((&object.namespace, &object.kind, symptom)).or_default().push(object);
@@ -170,7 +170,7 @@ fn affected(page: &Page, finding: &Finding) -> Markup {
     }
 }
 
-fn likely_cause(page: &Page, change: &Change) -> Markup {
+fn likely_cause(page: &Page, change: &Change) -> Html {
     html! {
         p {
             strong { (short_line(&change.user)) } " " (change.action) " " (link(page, &change.object)) " "

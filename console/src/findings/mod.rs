@@ -12,7 +12,7 @@ use crate::page::Page;
 use crate::source::{Loaded, Missing};
 use crate::ui;
 use futures::{StreamExt, TryStreamExt};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_cli::context::Context;
 use rkube_cli::diagnosis;
 use rkube_cli::error::{Result, found};
@@ -44,7 +44,7 @@ pub fn survey(page: &Page, namespace: Option<&str>, state: impl Hash) -> Loaded<
 }
 
 /// A panel with the findings of [`explain`], which is absent while there are none.
-pub fn panel(page: &Page, objects: &[ObjectRef], state: impl Hash) -> Markup {
+pub fn panel(page: &Page, objects: &[ObjectRef], state: impl Hash) -> Html {
     match explain(page, objects, state) {
         Err(Missing::Loading) => html! {},
         Ok(report) if report.findings.is_empty() && report.is_conclusive() => html! {},

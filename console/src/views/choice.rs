@@ -1,6 +1,6 @@
 //! The lists with which the log and the terminal choose a pod and a container.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A longer list is cut off. The URL can still name any pod.
 const MAX_OPTIONS: usize = 300;
@@ -12,7 +12,7 @@ pub fn select<'a>(
     all: Option<&str>,
     options: impl IntoIterator<Item = &'a str>,
     chosen: &str,
-) -> Markup {
+) -> Html {
     let options = Vec::from_iter(options);
     let (shown, omitted) = options.split_at(MAX_OPTIONS.min(options.len()));
     html! {

@@ -6,7 +6,7 @@ use crate::source::Loaded;
 use crate::ui;
 use crate::usage::{self, Amount, Series};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_why::object::joined;
 use rkube_wire::usage::{self as stored, Day};
 use std::collections::BTreeMap;
@@ -72,8 +72,8 @@ pub fn panels(
     page: &Page,
     series: &Loaded<Series>,
     day: &Loaded<Day>,
-    graph: impl Fn(&Resource, &Series) -> Markup,
-) -> Markup {
+    graph: impl Fn(&Resource, &Series) -> Html,
+) -> Html {
     let route = &page.route;
     let choices = html! {
         @for (label, period) in CHOICES {
@@ -153,8 +153,8 @@ pub fn render(
     resource: &Resource,
     points: &[Point],
     marks: &[(&str, &str, i64)],
-    note: Markup,
-) -> Markup {
+    note: Html,
+) -> Html {
     let Resource { title, of, format, ceiling } = resource;
     let now = Timestamp::now().as_second();
     let totals =

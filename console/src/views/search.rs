@@ -6,7 +6,7 @@ use crate::page::{Page, View};
 use crate::route::Route;
 use crate::{icons, ui};
 use futures::StreamExt;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::find_annotation;
 use rkube_cli::client::Http;
@@ -111,7 +111,7 @@ fn aliases(object: &Value) -> Vec<String> {
     names.collect()
 }
 
-fn results(route: &Route, names: &Names) -> Markup {
+fn results(route: &Route, names: &Names) -> Html {
     let wanted = route.param(PARAMETER).to_lowercase();
     let matches = |kind: &str, name: &str| {
         let name = name.to_lowercase();

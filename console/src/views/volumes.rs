@@ -7,7 +7,7 @@ use crate::route::NO_NAMESPACE;
 use crate::source::Loaded;
 use crate::ui::{self, Tone};
 use crate::{icons, usage};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::text::capitalized;
 use rkube_cli::error::Error;
 use rkube_wire::volumes::Row;
@@ -59,7 +59,7 @@ fn common_gap(rows: &[Row]) -> Option<&str> {
     rows.iter().all(|row| row.not_covered.as_deref() == Some(why)).then_some(why)
 }
 
-pub fn usage(row: &Row) -> Markup {
+pub fn usage(row: &Row) -> Html {
     let used = row.used_bytes.map(|bytes| usage::memory_text(bytes.try_into().unwrap_or(i64::MAX)));
     html! {
         (used.as_deref().unwrap_or("–"))
@@ -67,7 +67,7 @@ pub fn usage(row: &Row) -> Markup {
     }
 }
 
-pub fn damage(row: &Row) -> Markup {
+pub fn damage(row: &Row) -> Html {
     html! {
         @if row.lost { " " (ui::badge(Tone::Error, "Lost")) }
         @if row.unreadable { " " (ui::badge(Tone::Error, "Unreadable")) }
@@ -75,7 +75,7 @@ pub fn damage(row: &Row) -> Markup {
     }
 }
 
-pub fn last_backup(row: &Row) -> Markup {
+pub fn last_backup(row: &Row) -> Html {
     html! {
         @if let Some(failure) = &row.failure { (ui::badge(Tone::Error, "Failed")) " " (failure) " " }
         @if let Some(problem) = &row.problem { (ui::badge(Tone::Warning, "Problem")) " " (problem) " " }
@@ -85,7 +85,7 @@ pub fn last_backup(row: &Row) -> Markup {
 }
 
 /// The state of a backup, a restore or a verification.
-pub fn activity_badge(kind: Kind, activity: &Activity) -> Markup {
+pub fn activity_badge(kind: Kind, activity: &Activity) -> Html {
     let running = match kind {
         Kind::Backup => "Backing up…",
         Kind::Restore => "Restoring…",
@@ -103,7 +103,7 @@ pub fn is_running(row: &Row, kind: Kind) -> bool {
     row.activities.get(&kind).is_some_and(|activity| activity.state == activity::State::Running)
 }
 
-pub fn standby(status: &Status) -> Markup {
+pub fn standby(status: &Status) -> Html {
     let (tone, state) = protection(status);
     html! { (ui::badge(tone, state)) " " (copy(status)) " " span.muted { (status.message) } }
 }
@@ -124,7 +124,7 @@ pub fn protection(status: &Status) -> (Tone, &'static str) {
     }
 }
 
-pub fn copy(status: &Status) -> Markup {
+pub fn copy(status: &Status) -> Html {
     html! {
         @if let Some((node, time)) = status.node.as_ref().zip(status.copied_at) {
             "copy on " (node) ", " (ui::age(time)) " old"
@@ -132,7 +132,7 @@ pub fn copy(status: &Status) -> Markup {
     }
 }
 
-fn table(page: &Page, rows: &[Row]) -> Markup {
+fn table(page: &Page, rows: &[Row]) -> Html {
     let (range, paging) = ui::paging(&page.route, rows.len(), PAGE_ROWS);
     let has_notice = common_gap(rows).is_some();
     let actions = if has_notice { "" } else { "Actions" };
@@ -142,7 +142,7 @@ fn table(page: &Page, rows: &[Row]) -> Markup {
     html! { div.stacked { (ui::table("Table", &headings, rows)) } (paging) }
 }
 
-fn row(page: &Page, row: &Row, has_notice: bool) -> Markup {
+fn row(page: &Page, row: &Row, has_notice: bool) -> Html {
     let route = &page.route;
     let Row { namespace, name, node, .. } = row;
     html! {

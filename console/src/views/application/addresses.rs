@@ -11,7 +11,7 @@ use crate::page::Page;
 use crate::route::is_path_segment;
 use crate::source::Missing;
 use crate::ui::{self, Tone};
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 use rkube_api::extensions::acme::{self, Status, Statuses};
 use rkube_api::extensions::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::gateway::hostname;
@@ -58,19 +58,22 @@ impl Certificate {
     }
 }
 
-impl Render for Certificate {
-    fn render(&self) -> Markup {
+impl ToHtml for Certificate {
+    fn append_html_to(&self, output: &mut Output) {
         let Some(Status { issuer, expires, problem, .. }) = &self.status else {
             let own = format!("Certificate from the Secret {}, not renewed by rkube", self.secret);
-            return html! { (if self.secret.is_empty() { "The default certificate" } else { &own }) };
+            output.push(
+                html! { (if self.secret.is_empty() { "The default certificate" } else { &own }) },
+            );
+            return;
         };
-        html! {
+        output.push(html! {
             @match issuer.as_ref().zip(*expires) {
                 Some((issuer, expires)) => { "Certificate by " (issuer) ", valid until " (expires.strftime("%F")) }
                 None => "No certificate yet",
             }
             @if let Some(problem) = problem { " " (ui::badge(Tone::Warning, "Failing")) " " (problem.message) }
-        }
+        });
     }
 }
 
@@ -93,9 +96,9 @@ impl Address {
     }
 }
 
-impl Render for Address {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for Address {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             @if self.is_link {
                 @let note = Some(&self.note).filter(|note| !note.is_empty());
                 a.address href=(self.text) target="_blank" rel="noopener noreferrer" title=[note] {
@@ -104,7 +107,7 @@ impl Render for Address {
             } @else {
                 span.address { span { (self.text) } }
             }
-        }
+        });
     }
 }
 
@@ -331,12 +334,12 @@ impl Addresses {
     }
 
     /// The first links, for the header.
-    pub fn links(&self) -> Markup {
+    pub fn links(&self) -> Html {
         let links = self.all.iter().filter(|address| address.is_link);
         html! { @for link in links.take(MAX_IN_HEADER) { (link) } }
     }
 
-    pub fn list(&self, page: &Page, app: &App, network: &Network) -> Markup {
+    pub fn list(&self, page: &Page, app: &App, network: &Network) -> Html {
         let unread = Vec::from_iter(self.unread.iter().copied()).join(", ");
         html! {
             div.stack.tight {

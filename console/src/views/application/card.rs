@@ -1,8 +1,8 @@
 //! One object in the tree.
 
 use crate::icons::Icon;
-use crate::ui::Tone;
-use maud::{Markup, Render, html};
+use crate::ui::{self, Tone};
+use maud::{Html, Output, ToHtml, html};
 
 pub struct Card {
     pub icon: Icon,
@@ -14,11 +14,11 @@ pub struct Card {
     /// What the tone stands for.
     pub status: String,
     /// Empty facts are skipped.
-    pub facts: Vec<Markup>,
+    pub facts: Vec<Html>,
     /// Stands to the right of the name.
-    pub tools: Markup,
+    pub tools: Html,
     /// Buttons below the facts.
-    pub actions: Markup,
+    pub actions: Html,
 }
 
 impl Card {
@@ -31,8 +31,8 @@ impl Card {
             tone: Tone::Neutral,
             status: String::new(),
             facts: Vec::new(),
-            tools: Markup::default(),
-            actions: Markup::default(),
+            tools: Html::default(),
+            actions: Html::default(),
         }
     }
 
@@ -44,16 +44,16 @@ impl Card {
         Card { tone, status: status.into(), ..self }
     }
 
-    pub fn fact(mut self, fact: impl Render) -> Self {
-        self.facts.push(fact.render());
+    pub fn fact(mut self, fact: impl ToHtml) -> Self {
+        self.facts.push(fact.to_html());
         self
     }
 }
 
-impl Render for Card {
-    fn render(&self) -> Markup {
-        let facts = self.facts.iter().filter(|fact| !fact.0.is_empty());
-        html! {
+impl ToHtml for Card {
+    fn append_html_to(&self, output: &mut Output) {
+        let facts = self.facts.iter().filter(|fact| ui::length(fact) > 0);
+        output.push(html! {
             div.tree-card.(self.tone.class()) {
                 span.tree-icon { (self.icon) }
                 div.grow {
@@ -69,11 +69,11 @@ impl Render for Card {
                         @if !self.status.is_empty() { span.toned { (self.status) } " " }
                         @for fact in facts { span { (fact) } " " }
                     }
-                    @if !self.actions.0.is_empty() {
+                    @if ui::length(&self.actions) > 0 {
                         div.tree-actions role="group" aria-label={ "Actions on " (self.name) } { (self.actions) }
                     }
                 }
             }
-        }
+        });
     }
 }

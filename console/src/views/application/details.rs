@@ -3,7 +3,7 @@
 use crate::app::{self, App, AppType, Workload};
 use crate::page::Page;
 use crate::ui;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::kinds;
 use rkube_api::object::{list, number, text};
 use rkube_why::ObjectRef;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 const MAX_IMAGES: usize = 12;
 
-pub fn render(page: &Page, app: &App) -> Markup {
+pub fn render(page: &Page, app: &App) -> Html {
     let images = app.workloads.iter().flat_map(|workload| app::images(workload.template()));
     let images = BTreeSet::from_iter(images);
     let created = app.workloads.iter().filter_map(|workload| workload.created()).min();
@@ -30,7 +30,7 @@ pub fn render(page: &Page, app: &App) -> Markup {
     }
 }
 
-fn of_workload(page: &Page, workload: &Workload) -> Markup {
+fn of_workload(page: &Page, workload: &Workload) -> Html {
     let spec = &workload.value["spec"];
     let status = &workload.value["status"];
     let fact = |label: &str, value: &str| html! { @if !value.is_empty() { dt { (label) } dd { (value) } } };

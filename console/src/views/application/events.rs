@@ -5,7 +5,7 @@ use crate::app::{App, AppType, Pod};
 use crate::events::{self, Event};
 use crate::page::Page;
 use crate::source::Missing;
-use maud::Markup;
+use maud::Html;
 use rkube_api::kinds;
 use rkube_why::ObjectRef;
 use std::collections::HashSet;
@@ -41,7 +41,7 @@ pub fn render(
     app: &App,
     network: &Network,
     pods: &[Rc<Pod>],
-) -> Result<Markup, Missing> {
+) -> Result<Html, Missing> {
     let path = kinds::EVENT.collection(&app.id.namespace);
     let all = page.watch(&path, Event::new)?;
     let members = members(app, network, pods);

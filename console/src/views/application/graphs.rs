@@ -4,13 +4,13 @@ use crate::app::{App, Pod};
 use crate::page::Page;
 use crate::usage::{self, Series};
 use crate::views::graph::{self, Point, Resource};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::text;
 use rkube_api::selector::LabelSelector;
 use std::collections::HashSet;
 use std::rc::Rc;
 
-pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>]) -> Markup {
+pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>]) -> Html {
     let namespace = &app.id.namespace;
     let selector = app.selector();
     let series = match &selector {
@@ -36,7 +36,7 @@ fn render_one(
     resource: &Resource,
     points: &[Point],
     (series, pods): (&Series, &[Rc<Pod>]),
-) -> Markup {
+) -> Html {
     let Resource { of, format, .. } = resource;
     let measured =
         pods.iter().filter_map(|pod| Some((pod, of(*series.latest()?.amounts.get(&pod.name)?))));

@@ -6,11 +6,11 @@ use crate::app::{App, AppId, AppType, Pod, Workload};
 use crate::icons;
 use crate::page::Page;
 use crate::ui;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::rc::Rc;
 
 /// The line above the title.
-pub fn context(page: &Page, id: &AppId, parent: Option<AppId>) -> Markup {
+pub fn context(page: &Page, id: &AppId, parent: Option<AppId>) -> Html {
     let route = &page.route;
     html! {
         a href=(route.link(&["apps"])) { "Applications" } " / "
@@ -20,14 +20,14 @@ pub fn context(page: &Page, id: &AppId, parent: Option<AppId>) -> Markup {
     }
 }
 
-pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>], addresses: Option<&Addresses>) -> Markup {
+pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>], addresses: Option<&Addresses>) -> Html {
     let is_compose = app.id.ty == AppType::Compose;
     let parent = if is_compose { None } else { AppId::parent_of(&app.workloads[0].value) };
     let title = html! { (app.title) " " (app.health_with(pods)) };
     let links = addresses.map(Addresses::links).unwrap_or_default();
     html! {
         (ui::header(context(page, &app.id, parent), title, actions(page, app)))
-        @if !links.0.is_empty() { div.row.app-links { (links) } }
+        @if ui::length(&links) > 0 { div.row.app-links { (links) } }
     }
 }
 
@@ -36,7 +36,7 @@ fn scale(workload: &Workload) -> Action {
     Action::Scale { target: (&workload.object).into(), replicas }
 }
 
-fn actions(page: &Page, app: &App) -> Markup {
+fn actions(page: &Page, app: &App) -> Html {
     let route = &page.route;
     let workload = &app.workloads[0];
     let of_compose = match app.id.ty {

@@ -22,7 +22,7 @@ use crate::page::{Page, View};
 use crate::source::Missing;
 use crate::ui;
 use addresses::Addresses;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use network::Network;
 use std::rc::Rc;
 
@@ -32,7 +32,7 @@ struct Tab {
     icon: Icon,
     label: &'static str,
     applies_to: fn(AppType) -> bool,
-    render: fn(&Page, &App, &Parts) -> Markup,
+    render: fn(&Page, &App, &Parts) -> Html,
 }
 
 const TABS: [Tab; 7] = [
@@ -118,14 +118,14 @@ pub fn view(page: &Page, namespace: &str, ty: &str, name: &str, tab: &str) -> Vi
     let tabs = || TABS.iter().filter(|tab| (tab.applies_to)(ty));
     let Some(tab) = tabs().find(|other| other.path == tab) else { return super::not_found(page) };
     let id = AppId::new(namespace, ty, name);
-    let without_app = |body: Markup| {
+    let without_app = |body: Html| {
         html! {
             (ui::header(header::context(page, &id, None), name, html! {}))
             div.panel { div.panel-body { (body) } }
         }
     };
     let body = match App::load(page, &id) {
-        Err(missing) => without_app(missing.render()),
+        Err(missing) => without_app(missing.to_html()),
         Ok(None) => without_app(absence(page, &id)),
         Ok(Some(app)) => {
             let parts = Parts::load(page, &app);
@@ -141,7 +141,7 @@ pub fn view(page: &Page, namespace: &str, ty: &str, name: &str, tab: &str) -> Vi
     View { title, body }
 }
 
-fn absence(page: &Page, id: &AppId) -> Markup {
+fn absence(page: &Page, id: &AppId) -> Html {
     let route = &page.route;
     let hint = html! {
         div.stack {
@@ -160,7 +160,7 @@ fn absence(page: &Page, id: &AppId) -> Markup {
     ui::empty(icons::SEARCH, &format!("This {} does not exist", id.ty.title()), hint)
 }
 
-fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
+fn overview(page: &Page, app: &App, parts: &Parts) -> Html {
     let pods = parts.known_pods();
     let all_changes =
         html! { a href=(app.id.link(&page.route, "timeline", &[])) { "Show the timeline" } };
@@ -179,7 +179,7 @@ fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
 }
 
 /// The findings of `why`. The panel is absent while there are none.
-fn problems(page: &Page, app: &App, parts: &Parts) -> Markup {
+fn problems(page: &Page, app: &App, parts: &Parts) -> Html {
     let Ok(network) = &parts.network else { return html! {} };
     // The header shows that a Compose service is stopped.
     let active = Vec::from_iter(app.workloads.iter().filter(|w| !w.health.is_stopped()));

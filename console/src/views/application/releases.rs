@@ -7,7 +7,7 @@ use crate::page::Page;
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::extensions::compose::releases::{self, Outcome, Summary};
 use rkube_api::kinds;
 use rkube_api::terminal::escape;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The Lease of a command that has died does not change.
 const LEASE_INTERVAL: Duration = Duration::from_secs(5);
 
-pub fn tab(page: &Page, app: &App) -> Markup {
+pub fn tab(page: &Page, app: &App) -> Html {
     let project = Project::of(app);
     html! {
         (ui::panel("Releases", || list(page, app, &project)))
@@ -29,7 +29,7 @@ pub fn tab(page: &Page, app: &App) -> Markup {
     }
 }
 
-fn list(page: &Page, app: &App, project: &Project) -> Result<Markup, Missing> {
+fn list(page: &Page, app: &App, project: &Project) -> Result<Html, Missing> {
     let selector = format!("{},{}", labels::project_selector(&app.id.name), releases::LABEL);
     let path = app::selecting(kinds::CONFIG_MAP, &app.id.namespace, &selector);
     let all = page.watch(&path, |object: Value| Summary::of(&object)?.ok().map(Rc::new))?;

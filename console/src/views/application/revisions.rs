@@ -6,7 +6,7 @@ use crate::page::Page;
 use crate::ui::{self, Tone};
 use crate::{diff, icons};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{controller, number, text};
 use rkube_why::object::{counted, duration_text, time};
@@ -61,7 +61,7 @@ impl Revision {
     }
 }
 
-pub fn revisions(page: &Page, app: &App) -> Markup {
+pub fn revisions(page: &Page, app: &App) -> Html {
     ui::panel("Revisions", || {
         let is_deployment = app.id.ty == AppType::Deployment;
         let kind = if is_deployment { kinds::REPLICA_SET } else { CONTROLLER_REVISION };
@@ -110,7 +110,7 @@ pub fn revisions(page: &Page, app: &App) -> Markup {
     })
 }
 
-pub fn runs(page: &Page, app: &App) -> Markup {
+pub fn runs(page: &Page, app: &App) -> Html {
     ui::panel("Runs", || {
         let runs = app.runs(page)?;
         if runs.is_empty() {

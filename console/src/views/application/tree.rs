@@ -12,7 +12,7 @@ use crate::page::Page;
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use crate::views::lists;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use rkube_api::kinds;
 use rkube_api::object::{list, text};
 use rkube_why::ObjectRef;
@@ -36,7 +36,7 @@ pub fn render(
     app: &App,
     network: &Network,
     pods: &Result<Vec<Rc<Pod>>, Missing>,
-) -> Markup {
+) -> Html {
     let tree = Tree { page, app, network, pods: pods.as_deref().unwrap_or_default() };
     let (lanes, paging) = ui::paging(&page.route, app.workloads.len(), LANES_PER_PAGE);
     let failures = network.failures.iter().map(|(_, failure)| failure).chain(pods.as_ref().err());
@@ -64,7 +64,7 @@ struct Tree<'a> {
 }
 
 /// The list items of at most [`MAX_CARDS`] objects, and one that counts the others.
-fn items<T>(all: impl IntoIterator<Item = T>, item: impl Fn(T) -> Markup) -> Markup {
+fn items<T>(all: impl IntoIterator<Item = T>, item: impl Fn(T) -> Html) -> Html {
     let mut all = all.into_iter();
     let shown = Vec::from_iter(all.by_ref().take(MAX_CARDS).map(item));
     let rest = all.count();
@@ -79,7 +79,7 @@ impl Tree<'_> {
         Card::new(icon, &object.name, Some(self.page.route.link_in("objects", object)))
     }
 
-    fn lane(&self, workload: &Workload, without_pods: &str) -> Markup {
+    fn lane(&self, workload: &Workload, without_pods: &str) -> Html {
         let services = Vec::from_iter(self.network.services.iter().filter(|s| s.selects(workload)));
         let pods = self.pods.iter().map(Rc::as_ref).filter(|pod| self.app.runs_in(pod, workload));
         let pods = Vec::from_iter(pods);
@@ -94,14 +94,14 @@ impl Tree<'_> {
                     @if !used.is_empty() {
                         ul.tree-below aria-label="Volumes and configuration" {
                             (items(&used, |(object, is_optional)| {
-                                volumes::card(self.page, object, *is_optional).render()
+                                volumes::card(self.page, object, *is_optional).to_html()
                             }))
                         }
                     }
                 }
                 @match (workload.ty, pods.first()) {
                     (AppType::Pod, Some(pod)) => ul.tree-out aria-label="Containers" {
-                        (items(&pod.containers, |container| self.container(pod, container).render()))
+                        (items(&pod.containers, |container| self.container(pod, container).to_html()))
                     },
                     (_, Some(_)) => ul.tree-out aria-label="Pods" { (self.pod_list(workload, &pods, &used)) },
                     (_, None) => ul.tree-out {
@@ -113,11 +113,11 @@ impl Tree<'_> {
     }
 
     /// A Service with the routes that lead to it.
-    fn entrance(&self, service: &Service) -> Markup {
+    fn entrance(&self, service: &Service) -> Html {
         let routes = Vec::from_iter(self.network.routes.iter().filter(|r| r.leads_to(service)));
         html! {
             @if !routes.is_empty() {
-                ul.tree-in aria-label="Routes" { (items(routes, |route| self.route(route, service).render())) }
+                ul.tree-in aria-label="Routes" { (items(routes, |route| self.route(route, service).to_html())) }
             }
             (self.service(service))
         }
@@ -195,7 +195,7 @@ impl Tree<'_> {
         workload: &Workload,
         pods: &[&Pod],
         shared: &BTreeMap<ObjectRef, bool>,
-    ) -> Markup {
+    ) -> Html {
         let route = &self.page.route;
         let is_unfolded = route.param(UNFOLDED) == workload.object.name;
         let unfold = || route.with(&[(UNFOLDED, &workload.object.name)]);
@@ -208,7 +208,7 @@ impl Tree<'_> {
                     (self.pod(pod))
                     @if !claims.is_empty() {
                         ul.tree-below aria-label="Claims" {
-                            (items(&claims, |claim| volumes::card(self.page, claim, false).render()))
+                            (items(&claims, |claim| volumes::card(self.page, claim, false).to_html()))
                         }
                     }
                 }
@@ -265,7 +265,7 @@ impl Tree<'_> {
     }
 
     /// Links to the log and the terminal of a pod or a container.
-    fn tools(&self, name: &str, params: &[(&str, &str)], is_running: bool) -> Markup {
+    fn tools(&self, name: &str, params: &[(&str, &str)], is_running: bool) -> Html {
         let tool = |icon: Icon, label: &str, tab: &str| {
             let link = self.app.id.link(&self.page.route, tab, params);
             html! { a.tree-tool href=(link) title=(label) aria-label={ (label) " of " (name) } { (icon) } }

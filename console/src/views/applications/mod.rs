@@ -9,7 +9,7 @@ use crate::source::{Loaded, Missing};
 use crate::ui::{self, Tone};
 use crate::watch::Objects;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::{name, namespace};
 use rkube_why::object::{counted, time};
 use serde_json::Value;
@@ -158,7 +158,7 @@ pub fn view(page: &Page) -> View {
     View { title: "Applications".into(), body }
 }
 
-fn no_applications(page: &Page) -> Markup {
+fn no_applications(page: &Page) -> Html {
     let within = page.route.namespace().unwrap_or_default();
     let hint = html! {
         div.stack.tight {
@@ -170,7 +170,7 @@ fn no_applications(page: &Page) -> Markup {
     ui::empty(icons::APPLICATION, "No applications", hint)
 }
 
-fn filtered(route: &Route, names: &ProjectNames, mut all: Vec<Rc<Entry>>) -> Markup {
+fn filtered(route: &Route, names: &ProjectNames, mut all: Vec<Rc<Entry>>) -> Html {
     let filter = route.param("filter").to_lowercase();
     let ty = AppType::parse(route.param("type"));
     all.retain(|e| ty.is_none_or(|ty| e.id.ty == ty) && matches(e, names.title(&e.id), &filter));
@@ -207,7 +207,7 @@ fn filtered(route: &Route, names: &ProjectNames, mut all: Vec<Rc<Entry>>) -> Mar
     }
 }
 
-fn controls(route: &Route, all: &[Rc<Entry>]) -> Markup {
+fn controls(route: &Route, all: &[Rc<Entry>]) -> Html {
     let choice = |value: &str, label: &str, count: usize| {
         let is_current = route.param("health") == value;
         html! {
@@ -237,7 +237,7 @@ fn controls(route: &Route, all: &[Rc<Entry>]) -> Markup {
     }
 }
 
-fn row(route: &Route, entry: &Entry, title: &str) -> Markup {
+fn row(route: &Route, entry: &Entry, title: &str) -> Html {
     let Entry { id, health, images, created } = entry;
     html! {
         tr data-key={ (id.namespace) "/" (id) } {

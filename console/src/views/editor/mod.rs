@@ -12,7 +12,7 @@ use crate::page::{Page, View};
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use crate::{diff, icons, plan, secret};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use problems::{MAX_TEXT_BYTES, Problem};
 use review::Review;
 use rkube_api::extensions::compose::{DOCKER_PROJECT, PROJECT};
@@ -93,7 +93,7 @@ impl<'a> Editor<'a> {
     }
 
     /// `live` is the object's current version. The text stays if the object becomes unavailable.
-    fn render_live(&self, live: Result<Option<Value>, &Missing>) -> Markup {
+    fn render_live(&self, live: Result<Option<Value>, &Missing>) -> Html {
         let State { draft, base, stage, .. } = &*self.state;
         let is_changed = base.is_object() && draft.text != version::text(base);
         let is_masked = draft.text.contains(HIDDEN);
@@ -132,7 +132,7 @@ impl<'a> Editor<'a> {
             @match &live {
                 Ok(Some(_)) => {},
                 Ok(None) => (ui::notice(Tone::Warning, "The object does not exist.")),
-                Err(missing) => @if missing.error().is_some() { (missing.render()) },
+                Err(missing) => @if missing.error().is_some() { (missing.to_html()) },
             }
             @if let Some(manager) = current.and_then(compose_notice) { (manager) }
             (self.render(tools, notice, Some(&current.map(version::digest).unwrap_or_default())))
@@ -140,7 +140,7 @@ impl<'a> Editor<'a> {
     }
 
     /// For a live object, `version` identifies its current version, or is empty.
-    fn render(&self, tools: Markup, notice: Markup, version: Option<&str>) -> Markup {
+    fn render(&self, tools: Html, notice: Html, version: Option<&str>) -> Html {
         let State { base, stage, syntax, problems, .. } = &*self.state;
         let problems = [&syntax[..], problems].concat();
         let (draft, placeholder) = match &self.subject {
@@ -190,7 +190,7 @@ impl<'a> Editor<'a> {
         }
     }
 
-    fn outcome(&self) -> Markup {
+    fn outcome(&self) -> Html {
         match &self.state.stage {
             Stage::Editing if self.state.syntax.len() + self.state.problems.len() > 0 => html! {},
             Stage::Editing => ui::empty(
@@ -215,7 +215,7 @@ impl<'a> Editor<'a> {
         }
     }
 
-    fn report(&self, review: &Review) -> Markup {
+    fn report(&self, review: &Review) -> Html {
         let namespace = match &self.subject {
             Subject::Manifests { namespace } => namespace,
             Subject::Live(info) => info.namespace.as_deref().unwrap_or_default(),
@@ -230,7 +230,7 @@ impl<'a> Editor<'a> {
 }
 
 /// Says where to change an object of a Compose project.
-fn compose_notice(object: &Value) -> Option<Markup> {
+fn compose_notice(object: &Value) -> Option<Html> {
     let project = object["metadata"]["labels"][PROJECT].as_str()?;
     let advice = if project == DOCKER_PROJECT {
         html! {
@@ -247,7 +247,7 @@ fn compose_notice(object: &Value) -> Option<Markup> {
 }
 
 /// editor.js marks the lines of these buttons in the text.
-fn problem_list(problems: &[Problem]) -> Markup {
+fn problem_list(problems: &[Problem]) -> Html {
     html! {
         @if !problems.is_empty() {
             ul.problems aria-label="Problems" {
@@ -295,7 +295,7 @@ mod tests {
             let subject = Subject::Manifests { namespace: MARKUP.into() };
             html += &Editor { page: &page, subject, key: MARKUP.into(), state }
                 .render(html! {}, html! {}, None)
-                .0;
+                .into_string();
         }
         assert!(html.contains("&lt;img") && !html.contains("<img"), "{html}");
     }

@@ -5,7 +5,7 @@ use crate::command::Command;
 use crate::page::{Page, View};
 use crate::route::Route;
 use crate::{icons, ui};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_cli::discovery::ApiResource;
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub fn index(page: &Page) -> View {
     View { title: "Resources".into(), body }
 }
 
-fn groups(route: &Route, resources: &[ApiResource]) -> Markup {
+fn groups(route: &Route, resources: &[ApiResource]) -> Html {
     let filter = route.param(FILTER).to_lowercase();
     let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
     for resource in resources.iter().filter(|r| supports(r, "list") && matches(r, &filter)) {
@@ -50,7 +50,7 @@ fn groups(route: &Route, resources: &[ApiResource]) -> Markup {
     }
 }
 
-fn kind(route: &Route, resource: &ApiResource) -> Markup {
+fn kind(route: &Route, resource: &ApiResource) -> Html {
     html! {
         li data-key=(resource.plural) {
             a href=(route.link(&["resources", &resource.qualified()])) {

@@ -17,7 +17,7 @@ use crate::page::{Page, View};
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use crate::{icons, watch};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::selector::LabelSelector;
 use rkube_cli::client::query;
 use rkube_cli::discovery::ApiResource;
@@ -47,7 +47,7 @@ pub fn view(page: &Page, name: &str) -> View {
     View { title, body }
 }
 
-fn list(page: &Page, resource: &ApiResource) -> Markup {
+fn list(page: &Page, resource: &ApiResource) -> Html {
     let route = &page.route;
     if !supports(resource, "list") {
         let hint = format!("The API server supports only: {}.", resource.verbs.join(", "));
@@ -71,7 +71,7 @@ fn list(page: &Page, resource: &ApiResource) -> Markup {
     }
 }
 
-fn rows(page: &Page, resource: &ApiResource) -> Markup {
+fn rows(page: &Page, resource: &ApiResource) -> Html {
     let route = &page.route;
     let selector = page.route.param(SELECTOR);
     if let Err(error) = LabelSelector::parse(selector) {
@@ -92,7 +92,7 @@ fn rows(page: &Page, resource: &ApiResource) -> Markup {
     }
 }
 
-fn no_objects(page: &Page, resource: &ApiResource, namespace: Option<&str>) -> Markup {
+fn no_objects(page: &Page, resource: &ApiResource, namespace: Option<&str>) -> Html {
     let route = &page.route;
     let has_selector = !route.param(SELECTOR).is_empty();
     let mut title = format!("No {}", plural_title(resource));
@@ -111,7 +111,7 @@ fn no_objects(page: &Page, resource: &ApiResource, namespace: Option<&str>) -> M
 }
 
 /// Roles usually grant access to single namespaces.
-fn namespace_hint(page: &Page, missing: &Missing) -> Markup {
+fn namespace_hint(page: &Page, missing: &Missing) -> Html {
     let namespace = &page.console.default_namespace;
     html! {
         @if missing.error().is_some_and(|error| error.is_forbidden()) {

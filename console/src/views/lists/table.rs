@@ -12,7 +12,7 @@ use crate::ui::{self, Tone};
 use crate::usage::{self, Cells};
 use crate::watch::Objects;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_cli::discovery::ApiResource;
 use rkube_why::object::counted;
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ impl<'a> Table<'a> {
         self.rows.items.is_empty() && !self.rows.is_partial
     }
 
-    pub fn render(&self, route: &Route) -> Markup {
+    pub fn render(&self, route: &Route) -> Html {
         let mut all = columns(self.resource, &self.rows.columns, self.with_namespace);
         all.extend(self.usage.iter().flat_map(|cells| Column::of_usage(cells)));
         let shown = Vec::from_iter(all.iter().filter(|column| !column.is_wide || is_wide(route)));
@@ -107,14 +107,14 @@ impl<'a> Table<'a> {
     }
 
     /// The status of one object, if its kind has such a column.
-    pub fn status(&self, namespace: &str, name: &str) -> Option<Markup> {
+    pub fn status(&self, namespace: &str, name: &str) -> Option<Html> {
         let columns = columns(self.resource, &self.rows.columns, false);
         let text = status_column(&columns)?.text(self.entry(namespace, name)?);
         (!is_blank(text)).then(|| ui::badge(status::tone(text), text))
     }
 
     /// The cells of one object that have a value, as the terms of a description list.
-    pub fn facts(&self, route: &Route, namespace: &str, name: &str) -> Option<Markup> {
+    pub fn facts(&self, route: &Route, namespace: &str, name: &str) -> Option<Html> {
         let entry = self.entry(namespace, name)?;
         let columns = columns(self.resource, &self.rows.columns, false);
         let tone = status_column(&columns).map(|column| status::tone(column.text(entry)));
@@ -130,7 +130,7 @@ impl<'a> Table<'a> {
         self.rows.items.get_key_value(&(namespace.to_owned(), name.to_owned()))
     }
 
-    fn count(&self, matching: usize) -> Markup {
+    fn count(&self, matching: usize) -> Html {
         let total = self.rows.items.len();
         html! {
             span.grow.muted {
@@ -148,7 +148,7 @@ impl<'a> Table<'a> {
         columns: &[&Column],
         status: Option<&Column>,
         entry: Entry,
-    ) -> Markup {
+    ) -> Html {
         let (namespace, name) = entry.0;
         let tone = status.map(|column| status::tone(column.text(entry)));
         html! {
@@ -165,7 +165,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    fn cell(&self, route: &Route, column: &Column, entry: Entry, status: Option<Tone>) -> Markup {
+    fn cell(&self, route: &Route, column: &Column, entry: Entry, status: Option<Tone>) -> Html {
         let text = column.text(entry);
         let ((namespace, _), row) = entry;
         let namespace = namespace_segment(namespace);
@@ -221,7 +221,7 @@ fn filtered<'a>(rows: &'a Objects<Row>, columns: &[&Column], filter: &str) -> Ve
 }
 
 /// The number of rows with each status, worst first, as links that select those rows.
-fn status_counts(route: &Route, column: &Column, entries: &[Entry]) -> Markup {
+fn status_counts(route: &Route, column: &Column, entries: &[Entry]) -> Html {
     let chosen = route.param(STATUS);
     let mut counts = BTreeMap::from([(chosen, 0)]);
     for entry in entries {
@@ -254,7 +254,7 @@ fn sort<'a>(route: &Route, columns: &'a [Column<'a>]) -> Option<Sort<'a>> {
     Some(Sort { column, is_descending: name != chosen })
 }
 
-fn heading(route: &Route, column: &Column, sort: Option<Sort>) -> Markup {
+fn heading(route: &Route, column: &Column, sort: Option<Sort>) -> Html {
     let sort = sort.filter(|sort| sort.column.name == column.name);
     let order = sort.map(|sort| if sort.is_descending { "descending" } else { "ascending" });
     let descends = order.map_or(column.content == Content::Usage, |order| order == "ascending");

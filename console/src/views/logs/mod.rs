@@ -12,7 +12,7 @@ use crate::page::Page;
 use crate::route::Route;
 use crate::ui::{self, Tone};
 use follow::Target;
-use maud::{Markup, html};
+use maud::{Html, html};
 use merge::{MAX_LINES, MAX_STREAMS, Status};
 use rkube_compose_planner::labels;
 use std::cmp::Reverse;
@@ -45,7 +45,7 @@ impl<'a> Options<'a> {
     }
 }
 
-pub fn tab(page: &Page, app: &App) -> Markup {
+pub fn tab(page: &Page, app: &App) -> Html {
     let options = Options::new(&page.route);
     let key = format!("logs {} {:?} {:?}", app.id.url(), options.pod, options.container);
     let namespace = app.id.namespace.clone();
@@ -132,7 +132,7 @@ fn target(pod: &Pod, container: &Container) -> Target {
     }
 }
 
-fn toolbar(route: &Route, pods: &[Rc<Pod>], options: &Options<'_>) -> Markup {
+fn toolbar(route: &Route, pods: &[Rc<Pod>], options: &Options<'_>) -> Html {
     let containers = pods.iter().filter(|pod| options.selects(pod)).flat_map(|pod| &pod.containers);
     let containers = BTreeSet::from_iter(containers.map(|container| container.name.as_str()));
     html! {
@@ -148,7 +148,7 @@ fn toolbar(route: &Route, pods: &[Rc<Pod>], options: &Options<'_>) -> Markup {
     }
 }
 
-fn notices(status: &Status, pods: &[Rc<Pod>], options: &Options<'_>, count: usize) -> Markup {
+fn notices(status: &Status, pods: &[Rc<Pod>], options: &Options<'_>, count: usize) -> Html {
     html! {
         @if !options.pod.is_empty() && !pods.iter().any(|pod| options.selects(pod)) {
             (ui::notice(Tone::Neutral, format!("The application has no pod {:?}.", options.pod)))

@@ -7,7 +7,7 @@ use crate::page::Page;
 use crate::source::Loaded;
 use crate::ui::{self, Tone};
 use crate::views::volumes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::{find_annotation, name, namespace, uid};
 use rkube_api::terminal::escape;
 use rkube_cli::error::Error;
@@ -27,7 +27,7 @@ struct Listing {
     error: Option<String>,
 }
 
-pub fn panels(page: &Page, claim: &Value) -> Markup {
+pub fn panels(page: &Page, claim: &Value) -> Html {
     let rows = match volumes::rows(page, Some(namespace(claim)), &version(claim)) {
         Ok(rows) => rows,
         Err(missing) => return ui::panel("Data", || Err(missing)),
@@ -49,7 +49,7 @@ fn version(claim: &Value) -> String {
     format!("{:?}", Vec::from_iter(ends))
 }
 
-fn activity(kind: Kind, activity: &Activity) -> Markup {
+fn activity(kind: Kind, activity: &Activity) -> Html {
     html! {
         div {
             (volumes::activity_badge(kind, activity)) " "
@@ -66,7 +66,7 @@ fn activity(kind: Kind, activity: &Activity) -> Markup {
     }
 }
 
-fn facts(row: &Row) -> Markup {
+fn facts(row: &Row) -> Html {
     html! {
         dl.facts.object-facts {
             dt { "Used" }
@@ -103,7 +103,7 @@ fn listing(page: &Page, row: &Row) -> Loaded<Listing> {
     })
 }
 
-fn backups(page: &Page, row: &Row, Listing { backups, error }: &Listing) -> Markup {
+fn backups(page: &Page, row: &Row, Listing { backups, error }: &Listing) -> Html {
     let (range, paging) = ui::paging(&page.route, backups.len(), PAGE_ROWS);
     let shown = backups.iter().rev().skip(range.start).take(range.len());
     let rows = html! { @for backup in shown { (backup_row(page, row, backup)) } };
@@ -118,7 +118,7 @@ fn backups(page: &Page, row: &Row, Listing { backups, error }: &Listing) -> Mark
     }
 }
 
-fn backup_row(page: &Page, row: &Row, backup: &Backup) -> Markup {
+fn backup_row(page: &Page, row: &Row, backup: &Backup) -> Html {
     let Row { namespace, name: claim, .. } = row;
     let id = &backup.id;
     let with = backup.companions();

@@ -3,7 +3,7 @@
 use crate::icons;
 use crate::route::Route;
 use crate::ui;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::text;
 use rkube_api::text::shortened;
 use rkube_why::object::counted;
@@ -13,7 +13,7 @@ pub const PAGE_KEYS: usize = 20;
 /// The YAML has the rest of a longer value.
 const MAX_CONFIG_BYTES: usize = 8 << 10;
 
-pub fn config_map(route: &Route, object: &Value) -> Markup {
+pub fn config_map(route: &Route, object: &Value) -> Html {
     let of = |field| object[field].as_object().into_iter().flatten();
     let texts = of("data").map(|(key, value)| (key, text(value), false));
     let all =
@@ -27,7 +27,7 @@ pub fn config_map(route: &Route, object: &Value) -> Markup {
     panel(entries.collect(), paging)
 }
 
-pub fn panel(entries: Vec<Markup>, paging: Markup) -> Markup {
+pub fn panel(entries: Vec<Html>, paging: Html) -> Html {
     ui::panel("Data", || {
         Ok(html! {
             @if entries.is_empty() { p.muted { "No keys." } } @else {
@@ -38,7 +38,7 @@ pub fn panel(entries: Vec<Markup>, paging: Markup) -> Markup {
     })
 }
 
-pub fn entry(key: &str, note: &str, button: Markup, value: Markup) -> Markup {
+pub fn entry(key: &str, note: &str, button: Html, value: Html) -> Html {
     html! {
         li.stack.tight data-key=(key) {
             div.row { strong.mono { (key) } span.muted.grow { (note) } (button) }
@@ -48,7 +48,7 @@ pub fn entry(key: &str, note: &str, button: Markup, value: Markup) -> Markup {
 }
 
 /// The text, with a button that copies it if the copy would be exact. HTML has no carriage returns.
-pub fn value(key: &str, content: &str, max_bytes: usize) -> Markup {
+pub fn value(key: &str, content: &str, max_bytes: usize) -> Html {
     let is_whole = content.len() <= max_bytes;
     html! {
         div.copyable {

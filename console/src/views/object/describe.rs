@@ -4,7 +4,7 @@ use super::Subject;
 use crate::console::Console;
 use crate::page::Page;
 use crate::ui;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::kinds::POD;
 use rkube_api::object::text;
 use rkube_api::selector::LabelSelector;
@@ -18,7 +18,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_PODS: usize = 300;
 const MAX_OUTPUT_BYTES: usize = 128 << 10;
 
-pub fn panel(page: &Page, subject: &Subject) -> Markup {
+pub fn panel(page: &Page, subject: &Subject) -> Html {
     let command = subject.command("describe", &[]);
     let pods = pods_path(subject);
     let shown = ui::command(page, &command);

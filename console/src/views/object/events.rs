@@ -4,13 +4,13 @@ use super::Subject;
 use crate::events::{self, Event};
 use crate::page::Page;
 use crate::ui;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::kinds::EVENT;
 use rkube_cli::client::query;
 
 const PAGE_ROWS: usize = 20;
 
-pub fn panel(page: &Page, subject: &Subject) -> Markup {
+pub fn panel(page: &Page, subject: &Subject) -> Html {
     // A kubelet's events have the node's name in place of its UID.
     let selector = if subject.is("Node") {
         format!("involvedObject.kind=Node,involvedObject.name={}", subject.name)

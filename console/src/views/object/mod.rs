@@ -21,7 +21,7 @@ use crate::page::{Page, View};
 use crate::route::{Route, namespace_segment};
 use crate::source::Missing;
 use crate::{icons, secret, ui, watch};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::{number, text};
 use rkube_cli::discovery::ApiResource;
 use rkube_cli::error::Error;
@@ -68,8 +68,8 @@ fn content(
     resource: &ApiResource,
     namespace: &str,
     name: &str,
-    context: &Markup,
-) -> Result<Markup, Missing> {
+    context: &Html,
+) -> Result<Html, Missing> {
     if resource.namespaced && namespace.is_empty() {
         let message = format!("the address has no namespace, but each {} has one", resource.kind);
         return Err(Error::msg(message).into());
@@ -134,7 +134,7 @@ impl Subject<'_> {
     }
 }
 
-fn tabs(route: &Route, subject: &Subject, current: &str) -> Markup {
+fn tabs(route: &Route, subject: &Subject, current: &str) -> Html {
     let own = |icon, label, tab| {
         (icon, label, route.link_with(&route.segments(), &[(TAB, tab)]), tab == current)
     };
@@ -154,7 +154,7 @@ fn reference(resource: &ApiResource, namespace: &str, name: &str) -> ObjectRef {
     ObjectRef { namespace: namespace.into(), api_version, kind, name: name.into() }
 }
 
-fn buttons(page: &Page, subject: &Subject) -> Markup {
+fn buttons(page: &Page, subject: &Subject) -> Html {
     let route = &page.route;
     let Subject { resource, namespace, name, .. } = subject;
     let scope = namespace_segment(namespace);

@@ -5,7 +5,7 @@ use crate::ui;
 use crate::usage::{self, Amount, cpu_text, memory_text};
 use crate::views::graph;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::name;
 use rkube_api::registry::human_duration;
 use rkube_wire::usage::Day;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// This many pods are listed for their CPU, and as many for their memory.
 const MAX_PODS: usize = 8;
 
-pub fn usage(page: &Page, node: &Value) -> Markup {
+pub fn usage(page: &Page, node: &Value) -> Html {
     let series = usage::nodes(page);
     let day = usage::day(page, &[("node", name(node).into())]);
     let allocatable = Amount::of(&node["status"]["allocatable"]);
@@ -63,7 +63,7 @@ fn busiest(day: &Day, since: i64) -> Vec<Busy> {
     all
 }
 
-fn table(page: &Page, pods: &[Busy]) -> Markup {
+fn table(page: &Page, pods: &[Busy]) -> Html {
     let peak = |(value, time), format: fn(i64) -> String| {
         html! { (format(value)) span.muted { " at " (ui::clock(Timestamp::from_second(time).unwrap_or_default())) } }
     };

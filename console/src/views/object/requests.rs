@@ -3,7 +3,7 @@
 use super::Subject;
 use crate::page::Page;
 use crate::ui::{self, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_wire::requests::{RequestLog, site_name};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const PAGE_ROWS: usize = 20;
 
 /// Empty for other kinds.
-pub fn panel(page: &Page, subject: &Subject) -> Markup {
+pub fn panel(page: &Page, subject: &Subject) -> Html {
     let Some(site) = site_name(&subject.resource.kind, subject.name) else { return html! {} };
     let path = RequestLog::path(subject.namespace, &site);
     ui::panel("Failed and slow requests", || {
@@ -23,7 +23,7 @@ pub fn panel(page: &Page, subject: &Subject) -> Markup {
     })
 }
 
-fn table(page: &Page, RequestLog { requests, silent }: &RequestLog) -> Markup {
+fn table(page: &Page, RequestLog { requests, silent }: &RequestLog) -> Html {
     let (shown, paging) = ui::paging(&page.route, requests.len(), PAGE_ROWS);
     let rows = html! {
         @for request in requests.iter().rev().take(shown.end).skip(shown.start) {

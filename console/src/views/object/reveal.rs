@@ -7,7 +7,7 @@ use super::{Subject, data};
 use crate::page::Page;
 use crate::{secret, ui};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::object::text;
 use rkube_why::object::counted;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ enum Message {
 }
 
 /// The only markup of this view that is made from a Secret without masks.
-pub fn panel(page: &Page, subject: &Subject, original: &Value) -> Markup {
+pub fn panel(page: &Page, subject: &Subject, original: &Value) -> Html {
     // With the UID, a request does not apply to a later Secret of the same name.
     let source = format!("secret {}", subject.uid());
     let revealed = page.source::<BTreeSet<String>>(&source, async |feed| {
@@ -46,7 +46,7 @@ pub fn panel(page: &Page, subject: &Subject, original: &Value) -> Markup {
     data::panel(entries.collect(), paging)
 }
 
-fn entry(source: &str, path: &[&str], stored: &str, is_revealed: bool) -> Markup {
+fn entry(source: &str, path: &[&str], stored: &str, is_revealed: bool) -> Html {
     let key = path[path.len() - 1];
     let (note, content) = match path[0] {
         "data" => {

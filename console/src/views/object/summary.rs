@@ -7,7 +7,7 @@ use crate::route::Route;
 use crate::ui::{self, Tone};
 use crate::views::lists::{self, Table};
 use crate::{findings, icons, secret};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::object::{list, text};
 use rkube_api::text::shortened;
@@ -21,7 +21,7 @@ const MAX_ITEMS: usize = 50;
 const MAX_TEXT_BYTES: usize = 500;
 
 /// `original` is the object without masks.
-pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
+pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Html {
     let route = &page.route;
     let object = subject.object;
     let conditions = list(&object["status"]["conditions"]);
@@ -44,7 +44,7 @@ pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
 }
 
 /// What `rkubectl why` finds, or nothing.
-fn problems(page: &Page, subject: &Subject) -> Markup {
+fn problems(page: &Page, subject: &Subject) -> Html {
     // Objects that cannot be watched, such as metrics, are computed on request and have no faults.
     if !lists::supports(subject.resource, "watch") {
         return html! {};
@@ -53,7 +53,7 @@ fn problems(page: &Page, subject: &Subject) -> Markup {
     findings::panel(page, &[subject.reference()], revision)
 }
 
-fn details(route: &Route, subject: &Subject) -> Markup {
+fn details(route: &Route, subject: &Subject) -> Html {
     let metadata = &subject.object["metadata"];
     let cells =
         subject.row.as_ref().and_then(|row| row.facts(route, subject.namespace, subject.name));
@@ -72,7 +72,7 @@ fn details(route: &Route, subject: &Subject) -> Markup {
     }
 }
 
-fn metadata(route: &Route, subject: &Subject) -> Markup {
+fn metadata(route: &Route, subject: &Subject) -> Html {
     let metadata = &subject.object["metadata"];
     let pairs = |field| {
         let pairs = metadata[field].as_object().into_iter().flatten();
@@ -107,7 +107,7 @@ fn metadata(route: &Route, subject: &Subject) -> Markup {
 }
 
 /// A term with its values, or nothing if there are none.
-fn fact(term: &str, values: impl IntoIterator<Item = Markup>) -> Markup {
+fn fact(term: &str, values: impl IntoIterator<Item = Html>) -> Html {
     let mut values = values.into_iter().peekable();
     html! {
         @if values.peek().is_some() {
@@ -117,11 +117,11 @@ fn fact(term: &str, values: impl IntoIterator<Item = Markup>) -> Markup {
     }
 }
 
-fn more(omitted: usize) -> Markup {
+fn more(omitted: usize) -> Html {
     html! { @if omitted > 0 { span.muted { "and " (omitted) " more in the YAML" } } }
 }
 
-fn condition_table(conditions: &[Value]) -> Markup {
+fn condition_table(conditions: &[Value]) -> Html {
     let rows = html! {
         @for condition in conditions.iter().take(MAX_ITEMS) {
             @let field = |name: &str| shortened(text(&condition[name]), MAX_TEXT_BYTES);
@@ -165,7 +165,7 @@ fn condition_tone(name: &str, status: &str) -> Tone {
     }
 }
 
-fn pods(page: &Page, node: &str) -> Markup {
+fn pods(page: &Page, node: &str) -> Html {
     ui::panel("Pods", || {
         let pods = page.resource("pods")?;
         let path =

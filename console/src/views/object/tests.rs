@@ -17,7 +17,7 @@ fn page(url: &str, collection: &'static str, object: Value, events: Value) -> Pa
     })
 }
 
-fn render(page: &Page) -> Markup {
+fn render(page: &Page) -> Html {
     crate::views::render(page).body
 }
 
@@ -50,12 +50,12 @@ async fn no_url_reveals_a_secret() {
 async fn message_reveals_one_key_until_it_is_hidden() {
     let page = secret_page("/objects/a/secret/x");
     let render_after = async |message: Value| {
-        while !render(&page).0.contains("aria-label=\"Data\"") {
+        while !render(&page).into_string().contains("aria-label=\"Data\"") {
             page.sources.changed().await;
         }
-        let before = render(&page).0.matches("Hide").count();
+        let before = render(&page).into_string().matches("Hide").count();
         page.sources.deliver("secret u", message).unwrap();
-        while render(&page).0.matches("Hide").count() == before {
+        while render(&page).into_string().matches("Hide").count() == before {
             page.sources.changed().await;
         }
         render(&page).into_string()

@@ -3,7 +3,7 @@
 use super::Subject;
 use crate::page::Page;
 use crate::{icons, secret, ui};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::text::shortened;
 use rkube_api::yaml_text;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use serde_json::Value;
 const PAGE_LINES: usize = 1000;
 const MAX_LINE_BYTES: usize = 16 << 10;
 
-pub fn panel(page: &Page, subject: &Subject) -> Markup {
+pub fn panel(page: &Page, subject: &Subject) -> Html {
     let mut object = subject.object.clone();
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.remove("managedFields");

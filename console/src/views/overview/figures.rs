@@ -6,7 +6,7 @@ use crate::icons::{self, Icon};
 use crate::page::Page;
 use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_why::object::counted;
 use rkube_why::{Report, Severity};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -15,11 +15,11 @@ struct Figure {
     value: String,
     /// What follows the value in smaller type.
     unit: String,
-    picture: Markup,
+    picture: Html,
     note: String,
 }
 
-pub fn row(page: &Page, inventory: &Inventory, report: &Loaded<Report>) -> Markup {
+pub fn row(page: &Page, inventory: &Inventory, report: &Loaded<Report>) -> Html {
     let link = |segments: &[&str]| Some(page.route.link(segments));
     let [cpu, memory] = match load(inventory) {
         Ok(load) => load.gauges().map(|gauge| Ok(of_gauge(&gauge))),
@@ -38,7 +38,7 @@ pub fn row(page: &Page, inventory: &Inventory, report: &Loaded<Report>) -> Marku
     }
 }
 
-fn card(icon: Icon, label: &str, url: Option<String>, figure: Result<Figure, Missing>) -> Markup {
+fn card(icon: Icon, label: &str, url: Option<String>, figure: Result<Figure, Missing>) -> Html {
     html! {
         div.figure.panel data-key=(label) {
             div.figure-label { (icon) @if let Some(url) = url { a href=(url) { (label) } } @else { (label) } }
@@ -67,7 +67,7 @@ fn count(tones: impl Iterator<Item = Tone>) -> BTreeMap<Tone, usize> {
 }
 
 /// A bar with one segment for each tone. The text around it has the same information.
-fn distribution(counts: &BTreeMap<Tone, usize>) -> Markup {
+fn distribution(counts: &BTreeMap<Tone, usize>) -> Html {
     // One faulty object among thousands stays visible.
     let least = counts.values().sum::<usize>() as f64 / 30.0;
     let weight = |count: &usize| (*count as f64).max(least);

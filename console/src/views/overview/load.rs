@@ -2,7 +2,7 @@
 
 use crate::ui::Tone;
 use crate::usage::{Amount, cpu_text, memory_text};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The percentages of usage from which a meter changes its color.
 const WARNING_PERCENT: f64 = 80.0;
@@ -54,7 +54,7 @@ impl Gauge {
     }
 
     /// A thick bar for the usage above a thin one for the requests.
-    pub fn meter(&self) -> Markup {
+    pub fn meter(&self) -> Html {
         let tone = match self.percent(self.used.unwrap_or(0)) {
             ERROR_PERCENT.. => Tone::Error,
             WARNING_PERCENT.. => Tone::Warning,

@@ -12,7 +12,7 @@ use crate::source::{Loaded, Missing};
 use crate::ui::{self, Tone};
 use crate::{findings, icons};
 use inventory::Inventory;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_why::Report;
 use rkube_why::object::counted;
 use rkube_why::remedy::command;
@@ -44,7 +44,7 @@ pub fn view(page: &Page) -> View {
     View { title: "Overview".into(), body }
 }
 
-fn problems(page: &Page, report: &Loaded<Report>) -> Markup {
+fn problems(page: &Page, report: &Loaded<Report>) -> Html {
     let examined = html! {
         @if let Ok(report) = report {
             span.overview-note { (counted(report.examined, "object")) " examined " (ui::age(report.time)) " ago" }
@@ -64,7 +64,7 @@ fn problems(page: &Page, report: &Loaded<Report>) -> Markup {
 }
 
 /// What the absence of findings means.
-fn verdict(page: &Page, report: &Report, is_settled: bool) -> Markup {
+fn verdict(page: &Page, report: &Report, is_settled: bool) -> Html {
     let command = match page.route.namespace() {
         Some(namespace) => command(namespace, "why", &[]),
         None => command("", "why -A", &[]),
@@ -99,7 +99,7 @@ fn verdict(page: &Page, report: &Report, is_settled: bool) -> Markup {
     }
 }
 
-fn in_progress(page: &Page, subjects: &[&Subject]) -> Markup {
+fn in_progress(page: &Page, subjects: &[&Subject]) -> Html {
     html! {
         @if !subjects.is_empty() {
             ul.in-progress.flush aria-label="In progress" {

@@ -7,7 +7,7 @@ use crate::page::Page;
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use crate::usage;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_why::object::counted;
 use std::collections::HashMap;
 
@@ -52,7 +52,7 @@ impl Tiles {
     }
 }
 
-pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
+pub fn panel(page: &Page, inventory: &Inventory) -> Html {
     ui::panel_with("Nodes", legend(page), || {
         if let (Err(Missing::Loading), _) | (Err(_), Err(Missing::Loading)) =
             (&inventory.nodes, &inventory.pods)
@@ -104,7 +104,7 @@ pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
     })
 }
 
-fn legend(page: &Page) -> Markup {
+fn legend(page: &Page) -> Html {
     html! {
         span.meter-legend.used { "Used" }
         span.meter-legend.requested {
@@ -139,7 +139,7 @@ fn cards(inventory: &Inventory) -> (Vec<Card<'_>>, Option<Card<'_>>) {
     (cards, unscheduled)
 }
 
-fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup {
+fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Html {
     let Card { name, node, pods } = card;
     let is_lost = node.is_some_and(|node| !node.is_ready);
     let has_pods = inventory.pods.is_ok();
@@ -174,7 +174,7 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
     }
 }
 
-fn meter(gauge: &Gauge) -> Markup {
+fn meter(gauge: &Gauge) -> Html {
     let text = match (gauge.used, gauge.requested) {
         (Some(used), _) => {
             let (part, whole) = gauge.share(used);
@@ -189,12 +189,7 @@ fn meter(gauge: &Gauge) -> Markup {
 }
 
 /// `url` leads to a list that also has the pods for which there is no tile.
-fn pod_tiles(
-    page: &Page,
-    pods: &[Entry],
-    Tiles { are_named, per_card }: Tiles,
-    url: &str,
-) -> Markup {
+fn pod_tiles(page: &Page, pods: &[Entry], Tiles { are_named, per_card }: Tiles, url: &str) -> Html {
     let mut shown = pods.to_vec();
     // A tile keeps its place when its state changes, unless it could otherwise be left out.
     if shown.len() > per_card {

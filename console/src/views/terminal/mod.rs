@@ -13,13 +13,13 @@ use crate::icons;
 use crate::page::Page;
 use crate::route::Route;
 use crate::ui::{self, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use screen::MAX_SCROLLBACK_ROWS;
 use serde_json::json;
 use session::{State, Target};
 use std::rc::Rc;
 
-pub fn tab(page: &Page, app: &App) -> Markup {
+pub fn tab(page: &Page, app: &App) -> Html {
     let key = format!("terminal {}", app.id.url());
     let namespace = app.id.namespace.clone();
     let state = page.source(&key, async move |feed| {
@@ -85,7 +85,7 @@ impl<'a> Choice<'a> {
     }
 }
 
-fn render(page: &Page, key: &str, namespace: &str, state: &State, choice: &Choice<'_>) -> Markup {
+fn render(page: &Page, key: &str, namespace: &str, state: &State, choice: &Choice<'_>) -> Html {
     let Target { pod, container } = &choice.target;
     let is_active = matches!(state, State::Connecting(_) | State::Connected { .. });
     let exec = ["exec", "-it", pod, "-c", container, "--", "sh", "-c", shell::SCRIPT];
@@ -126,7 +126,7 @@ fn render(page: &Page, key: &str, namespace: &str, state: &State, choice: &Choic
     }
 }
 
-fn badge(state: &State) -> Markup {
+fn badge(state: &State) -> Html {
     match state {
         State::Idle => ui::badge(Tone::Neutral, "Not connected"),
         State::Connecting(_) => ui::badge(Tone::Progress, "Connecting"),
@@ -140,7 +140,7 @@ fn badge(state: &State) -> Markup {
     }
 }
 
-fn notice(page: &Page, namespace: &str, state: &State) -> Markup {
+fn notice(page: &Page, namespace: &str, state: &State) -> Html {
     match state {
         State::FailedToStart(target, error) if shell::is_missing(error) => {
             let container = format!("--target={}", target.container);

@@ -8,7 +8,7 @@ use crate::events::Event;
 use crate::route::Route;
 use crate::ui::Tone;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_why::ObjectRef;
 use rkube_why::object::{counted, duration_text, joined};
 use rkube_wire::history::{Change, History, Origin};
@@ -71,7 +71,7 @@ impl Chart<'_> {
         changes: &[&Change],
         events: &[&Event],
         tracks: &[Track],
-    ) -> Markup {
+    ) -> Html {
         let window = self.window;
         let changes = changes.iter().filter(|change| change.origin != Origin::Controller);
         let changes = self.slots(changes.map(|change| (change.time, *change)));
@@ -151,7 +151,7 @@ impl Chart<'_> {
         shape: &str,
         slots: &[(Timestamp, Vec<&T>)],
         describe: impl Fn(&T) -> String,
-    ) -> Markup {
+    ) -> Html {
         let seconds = (self.window.seconds() / MARKER_ZOOM).max(10);
         html! {
             div.lane.(tone.class()) data-key=(label) {
@@ -171,7 +171,7 @@ impl Chart<'_> {
         }
     }
 
-    fn group(&self, group: &Group) -> Markup {
+    fn group(&self, group: &Group) -> Html {
         let workload = group.workload;
         html! {
             div.chart-group role="group" aria-label=(workload) data-key={ (workload.namespace) " " (workload) } {
@@ -189,7 +189,7 @@ impl Chart<'_> {
         }
     }
 
-    fn pod(&self, track: Track) -> Markup {
+    fn pod(&self, track: Track) -> Html {
         let pod = track.pod;
         let window = self.window;
         let segments = track.segments(window.start, window.end);

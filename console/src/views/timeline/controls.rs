@@ -5,7 +5,7 @@ use super::range::{self, MAX_SECONDS, MIN_SECONDS, PRESETS, Window};
 use crate::route::Route;
 use crate::{icons, ui};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_cli::error::{Error, Result};
 use rkube_wire::history::History;
 use std::collections::BTreeSet;
@@ -50,7 +50,7 @@ pub fn filter(route: &Route, selection: &str) -> Result<Filter> {
     })
 }
 
-pub fn filter_form(route: &Route, selection: &str, history: Option<&History>) -> Markup {
+pub fn filter_form(route: &Route, selection: &str, history: Option<&History>) -> Html {
     let chosen = route.param("author");
     let changes = history.into_iter().flat_map(|history| &history.changes);
     let mut authors = BTreeSet::from_iter(changes.map(|change| change.author.to_string()));
@@ -75,7 +75,7 @@ pub fn filter_form(route: &Route, selection: &str, history: Option<&History>) ->
     }
 }
 
-pub fn presets(route: &Route) -> Markup {
+pub fn presets(route: &Route) -> Html {
     let ends_now = route.param("until").is_empty();
     let current = ends_now.then(|| range::since(route));
     html! {
@@ -89,7 +89,7 @@ pub fn presets(route: &Route) -> Markup {
 }
 
 /// The period, and the links that do for the keyboard what dragging does.
-pub fn navigation(route: &Route, window: Window, now: Timestamp) -> Markup {
+pub fn navigation(route: &Route, window: Window, now: Timestamp) -> Html {
     let end = window.end.as_second();
     let seconds = window.seconds();
     // A live window keeps its end, and any other its middle.

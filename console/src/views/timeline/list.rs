@@ -8,7 +8,7 @@ use crate::page::Page;
 use crate::ui::{self, Tone};
 use crate::{diff, icons};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use rkube_api::terminal::escape;
 use rkube_api::text::shortened;
 use rkube_why::object::counted;
@@ -27,7 +27,7 @@ pub struct List<'a> {
 }
 
 impl List<'_> {
-    pub fn entry(&self, entry: &Entry) -> Markup {
+    pub fn entry(&self, entry: &Entry) -> Html {
         match entry {
             Entry::Change { change, can_undo } => self.change(change, *can_undo),
             Entry::Events(events) => self.events(events),
@@ -60,7 +60,7 @@ impl List<'_> {
         }
     }
 
-    fn change(&self, change: &Change, can_undo: bool) -> Markup {
+    fn change(&self, change: &Change, can_undo: bool) -> Html {
         let Change { object, author, revision, .. } = change;
         let (tone, icon) = match (change.origin, change.operation) {
             (Origin::Controller, _) => (Tone::Neutral, icons::RESTART),
@@ -110,7 +110,7 @@ impl List<'_> {
         }
     }
 
-    fn events(&self, events: &[&Event]) -> Markup {
+    fn events(&self, events: &[&Event]) -> Html {
         let first = events[0];
         let last = events[events.len() - 1];
         let (tone, icon) = if first.is_warning {
@@ -141,7 +141,7 @@ impl List<'_> {
         }
     }
 
-    fn event(&self, event: &Event) -> Markup {
+    fn event(&self, event: &Event) -> Html {
         let object = &event.object;
         html! {
             @if event.is_warning { span.visually-hidden { "Warning: " } }
@@ -153,7 +153,7 @@ impl List<'_> {
     }
 
     /// Links to the object's timeline, which exists for a deleted object too.
-    fn object(&self, namespace: &str, resource: &str, name: &str, label: String) -> Markup {
+    fn object(&self, namespace: &str, resource: &str, name: &str, label: String) -> Html {
         html! {
             a href=(super::link_by_name(&self.page.route, namespace, resource, name)) { (escape(&label)) }
             @if self.shows_namespaces && !namespace.is_empty() { span.muted { " in " (namespace) } }
@@ -161,7 +161,7 @@ impl List<'_> {
     }
 }
 
-fn boundary(tone: Tone, time: Timestamp, text: Markup) -> Markup {
+fn boundary(tone: Tone, time: Timestamp, text: Html) -> Html {
     html! {
         li.entry.boundary.(tone.class()) {
             (ui::clock(time))

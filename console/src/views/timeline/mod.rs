@@ -26,7 +26,7 @@ use chart::Chart;
 use entries::Entry;
 use jiff::Timestamp;
 use list::List;
-use maud::{Markup, html};
+use maud::{Html, html};
 use past::Past;
 use pods::{Pod, Track};
 use range::{Range, Window};
@@ -82,7 +82,7 @@ pub fn view(page: &Page) -> View {
 }
 
 /// The timeline of an application.
-pub fn tab(page: &Page, app: &App) -> Markup {
+pub fn tab(page: &Page, app: &App) -> Html {
     ui::loaded(|| content(page, &Scope::application(page, app)?))
 }
 
@@ -102,7 +102,7 @@ fn route_with_range(page: &Page, now: Timestamp) -> Result<Route, Missing> {
     Ok(fitted.unwrap_or_else(|| route.clone()))
 }
 
-fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
+fn content(page: &Page, scope: &Scope) -> Result<Html, Missing> {
     let now = Timestamp::now();
     let route = &route_with_range(page, now)?;
     let range = match Range::parse(route, now) {
@@ -231,7 +231,7 @@ fn related<'a>(
 }
 
 /// What the history lacks as a whole.
-fn limits(past: &Loaded<Past>) -> Markup {
+fn limits(past: &Loaded<Past>) -> Html {
     match past.as_ref().map(|past| &past.history) {
         Err(Missing::Loading) => html! {},
         Err(Missing::Failed(error)) => ui::notice(
@@ -260,7 +260,7 @@ fn limits(past: &Loaded<Past>) -> Markup {
 }
 
 /// The command that lists the same changes. A Compose project has that of its namespace.
-fn command(page: &Page, route: &Route, scope: &Scope) -> Markup {
+fn command(page: &Page, route: &Route, scope: &Scope) -> Html {
     let mut arguments = vec!["history".to_owned()];
     match &scope.objects[..] {
         [object] => arguments.push(object.to_string()),

@@ -4,12 +4,12 @@ use super::view;
 use crate::page::Page;
 use crate::testing::{MARKUP, page, settled};
 use jiff::{SignedDuration, Timestamp};
-use maud::Markup;
+use maud::Html;
 use serde_json::{Value, json};
 use std::sync::mpsc;
 use std::time::Duration;
 
-fn body(page: &Page) -> Markup {
+fn body(page: &Page) -> Html {
     view(page).body
 }
 
