@@ -5,7 +5,7 @@ use rkube_testing::cluster::Cluster;
 use rkube_testing::machines::Machines;
 use rkube_testing::run::{Panic, catch, timed};
 use std::process::ExitCode;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 /// The name and function of a test that uses the shared cluster.
 pub type Test = (&'static str, fn(&Cluster));
@@ -34,8 +34,10 @@ pub struct Shard {
     pub groups: &'static [(&'static str, Tests)],
 }
 
-/// The shared cluster, or the reason why it failed to start.
-static CLUSTER: OnceLock<Result<Cluster, Panic>> = OnceLock::new();
+/// The shared cluster of the present shard, or the reason why it failed to start.
+static CLUSTER: Mutex<Option<Arc<Result<Cluster, Panic>>>> = Mutex::new(None);
+/// The shard of the previous test.
+static SHARD: Mutex<&str> = Mutex::new("");
 /// The machines of the previous test, with its group.
 static MACHINES: Mutex<Option<(&MachinesTests, Machines)>> = Mutex::new(None);
 /// The failures, repeated after the cluster's logs.
@@ -46,12 +48,7 @@ pub fn run(mut arguments: Arguments, shards: &'static [Shard]) -> ExitCode {
     arguments.test_threads = Some(1);
     let conclusion = libtest_mimic::run(&arguments, shards.iter().flat_map(trials).collect());
     stop_machines();
-    if let Some(Ok(cluster)) = CLUSTER.get() {
-        let cleanup = record_failure("what is left behind", || cluster.stop_and_check_cleanup());
-        if conclusion.has_failed() || cleanup.is_err() {
-            cluster.show_logs();
-        }
-    }
+    stop_cluster();
     let failures = FAILURES.lock().unwrap();
     for failure in failures.iter() {
         eprintln!("FAILED {failure}");
@@ -60,35 +57,65 @@ pub fn run(mut arguments: Arguments, shards: &'static [Shard]) -> ExitCode {
 }
 
 fn trials(shard: &'static Shard) -> impl Iterator<Item = Trial> {
-    let trials = shard.groups.iter().flat_map(|(prefix, tests)| group_trials(prefix, tests));
-    trials.map(|trial| trial.with_kind(shard.name))
+    shard.groups.iter().flat_map(|(prefix, tests)| group_trials(shard.name, prefix, tests))
 }
 
-fn group_trials(prefix: &str, tests: &'static Tests) -> Vec<Trial> {
+fn group_trials(shard: &'static str, prefix: &str, tests: &'static Tests) -> Vec<Trial> {
     match tests {
-        Tests::OnCluster(tests) => {
-            tests.iter().map(|(name, test)| trial(prefix, name, || on_cluster(*test))).collect()
-        }
+        Tests::OnCluster(tests) => tests
+            .iter()
+            .map(|(name, test)| trial(shard, prefix, name, || on_cluster(*test)))
+            .collect(),
         Tests::OnMachines(group) => {
             let tests = group.tests.iter();
-            tests.map(|(name, test)| trial(prefix, name, || on_machines(group, *test))).collect()
+            tests
+                .map(|(name, test)| trial(shard, prefix, name, || on_machines(group, *test)))
+                .collect()
         }
-        Tests::Standalone(tests) => {
-            tests.iter().map(|(name, test)| trial(prefix, name, || standalone(*test))).collect()
-        }
+        Tests::Standalone(tests) => tests
+            .iter()
+            .map(|(name, test)| trial(shard, prefix, name, || standalone(*test)))
+            .collect(),
     }
 }
 
-fn trial(prefix: &str, name: &str, test: impl FnOnce() + Send + 'static) -> Trial {
+fn trial(
+    shard: &'static str,
+    prefix: &str,
+    name: &str,
+    test: impl FnOnce() + Send + 'static,
+) -> Trial {
     let has_own_command = name.contains("(make ");
     let name = format!("{prefix}::{name}");
-    let trial = Trial::test(name.clone(), move || Ok(timed(|| record_failure(&name, test))?));
-    trial.with_ignored_flag(has_own_command)
+    let trial = Trial::test(name.clone(), move || {
+        enter(shard);
+        Ok(timed(|| record_failure(&name, test))?)
+    });
+    trial.with_kind(shard).with_ignored_flag(has_own_command)
+}
+
+/// A test of another shard may start its own cluster, which needs the port of the shared one.
+fn enter(shard: &'static str) {
+    let previous = std::mem::replace(&mut *SHARD.lock().unwrap(), shard);
+    if previous != shard {
+        stop_cluster();
+    }
+}
+
+fn stop_cluster() {
+    let started = CLUSTER.lock().unwrap().take();
+    let Some(Ok(cluster)) = started.as_deref() else { return };
+    let cleanup = record_failure("what is left behind", || cluster.stop_and_check_cleanup());
+    if cleanup.is_err() || !FAILURES.lock().unwrap().is_empty() {
+        cluster.show_logs();
+    }
 }
 
 fn on_cluster(test: fn(&Cluster)) {
     stop_machines();
-    match CLUSTER.get_or_init(|| catch(|| Cluster::start(3))) {
+    let start = || Arc::new(catch(|| Cluster::start(3)));
+    let started = Arc::clone(CLUSTER.lock().unwrap().get_or_insert_with(start));
+    match &*started {
         Ok(cluster) => test(cluster),
         Err(cause) => panic!("failed to start the cluster: {cause}"),
     }
