@@ -142,18 +142,20 @@ impl Cluster {
     }
 
     /// Sets an annotation to the value that `value` computes from the latest version of a claim, if that still exists.
-    pub(crate) async fn annotate(
+    /// Null removes the annotation.
+    pub(crate) async fn annotate<V: Into<Value>>(
         &self,
         id: ClaimId<'_>,
         key: &str,
-        value: impl Fn(&PersistentVolumeClaim) -> String,
+        value: impl Fn(&PersistentVolumeClaim) -> V,
     ) -> Result<()> {
         let patch = |claim: &PersistentVolumeClaim| {
             let is_same_claim = ClaimId::of(claim).uid == id.uid;
             if !is_same_claim {
                 return Ok(None);
             }
-            Ok(Some(json!({"metadata": {"annotations": {key: value(claim)}}})))
+            let value: Value = value(claim).into();
+            Ok(Some(json!({"metadata": {"annotations": {key: value}}})))
         };
         update(&self.claims(id.namespace), id.name, patch).await?;
         Ok(())

@@ -36,7 +36,7 @@ use rkube_runtime::EventType;
 use rkube_streaming::link::{Lost, Receiver};
 use rkube_wire::volumes::tasks::{Snapshot, Task};
 use rkube_wire::volumes::{Mode, Restored, STATUS, Source, Status};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What has become of a volume's present data.
@@ -262,13 +262,10 @@ impl Item<'_> {
         if !claims::awaits_restore(self.local.claim) {
             return Ok(());
         }
-        let ClaimId { namespace, name, uid } = ClaimId::of(self.local.claim);
-        let release = |latest: &PersistentVolumeClaim| {
-            let is_same_claim = ClaimId::of(latest).uid == uid;
-            Ok(is_same_claim.then(|| json!({"metadata": {"annotations": {AWAITS_RESTORE: null}}})))
-        };
-        let result = update(&cluster.claims(namespace), name, release).await;
-        result.map(drop).with_context(|| {
+        let name = self.local.name();
+        let claim = ClaimId::of(self.local.claim);
+        let result = cluster.annotate(claim, AWAITS_RESTORE, |_| Value::Null).await;
+        result.with_context(|| {
             format!("claim {name} is restored, but releasing its pods failed; repeat the command")
         })
     }

@@ -108,7 +108,7 @@ impl<'a> Restic<'a> {
         Ok(is_earlier.then(|| version.to_owned()))
     }
 
-    /// Earlier versions cannot open the repositories that later ones create.
+    /// Earlier versions of restic cannot open the repositories that later ones create.
     fn check_version(&self) -> Result<()> {
         if let Some(version) = self.version_before(MIN_MINOR_VERSION)? {
             bail!(
@@ -118,7 +118,7 @@ impl<'a> Restic<'a> {
         Ok(())
     }
 
-    /// False for the versions before 0.16, which replace the bytes of a link's target that are not valid UTF-8.
+    /// False for restic before 0.16, which replaces the bytes of a link's target that are not valid UTF-8.
     pub fn keeps_link_targets(&self) -> Result<bool> {
         Ok(self.version_before(16)?.is_none())
     }
