@@ -6,6 +6,7 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::run::{eventually, run};
+use crate::storage::random_volumes::variable;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -25,13 +26,9 @@ enum Victim {
     ControlPlane,
 }
 
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
-
 fn no_order_is_lost(cluster: &Cluster) {
-    let seed = setting("RKUBE_SHOP_SEED").unwrap_or_else(rand::random);
-    let kills = setting("RKUBE_SHOP_KILLS").unwrap_or(1);
+    let seed = variable("RKUBE_SHOP_SEED").unwrap_or_else(rand::random);
+    let kills = variable("RKUBE_SHOP_KILLS").unwrap_or(1);
     println!("RKUBE_SHOP_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let namespace = cluster.namespace("shop");

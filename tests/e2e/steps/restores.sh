@@ -45,6 +45,7 @@ sets() {
     rm -r "$packs" && mv intact "$packs"
     prints 'journal restored' volume restore table --yes
     retry "in_pair 'grep Tuesday /table/text && grep Tuesday /journal/text'"
+    pair_has Tuesday Tuesday
     is 'echo a,b' "$(k get pvc table -o jsonpath='{.metadata.annotations.rkube\.dev/backup-command}')"
     k delete deploy/pair pvc/table pvc/journal
 }
