@@ -32,19 +32,12 @@ volumes:
     x-rkube: {class: standby, size: 300Mi}
     labels: {rkube.dev/backup: none}
 END
-# Under emulation, provisioning can outlast the timeout of `up`.
-within 600 rkubectl compose up --wait
+rkubectl compose up --wait
 
+project=shop
 # Both clients try the next machine if they cannot connect, as those of a name with three addresses do.
 addresses=$(address a),$(address b),$(address c)
 visit() { command curl -fsS --cacert root.pem --resolve "shop.example.com:443:$addresses" --connect-timeout 20 -m 60 https://shop.example.com/; }
-sql() { PGPASSWORD=secret PGCONNECT_TIMEOUT=5 timeout 30 psql -h "$addresses" -U postgres -Atqc "$1"; }
-now_ms() { date +%s%3N; }
-standby_status() {
-    rkubectl get -n shop pvc data -o jsonpath='{.metadata.annotations.rkube\.dev/standby-status\.v1}' | jq -er "$1"
-}
-has_copy_after() { [ "$(standby_status .state)" = protected ] && (($(date -d "$(standby_status .copiedAt)" +%s%3N) > $1)); }
-has_committed_after() { (($(tail -n 1 acknowledged) > $1)); }
 boot_ids() { for machine in a b c; do on $machine cat /proc/sys/kernel/random/boot_id; done | sort; }
 alerts() { jq -r 'select(.path == "/alerts") | .body' requests; }
 has_all_commits() {
@@ -59,17 +52,13 @@ within 600 eval 'rkubectl notify list | grep -E "^phone .* 0 +Ok"'
 
 log "all machines reboot"
 touch acknowledged
-while sleep 1; do id=$(now_ms); ! sql "insert into acks values($id)" 2>/dev/null || echo "$id" >>acknowledged; done &
+commit_times &
 clients=$!
 while sleep 1; do visit >>visited 2>>failed || date >>failed; done &
 clients+=" $!"
 boot_ids >boot_ids
 alerts >alerts
-# An emulated member can miss the first check of its health.
-for _ in 1 2 3 4 5; do
-    ! rkubectl cluster reboot --yes --run 'touch /updated' 2>&1 | tee said || break
-    grep 'Nothing was changed' said
-done
+rkubectl cluster reboot --yes --run 'touch /updated'
 within 120 has_committed_after "$(now_ms)"
 kill $clients
 echo "$(wc -l <visited) requests, $(wc -l <acknowledged) commits"

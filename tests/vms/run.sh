@@ -21,6 +21,7 @@ fi
 # The VMs can reach only each other, and terminate with this process.
 [ $$ = 1 ] || exec flock "$image" unshare --net --pid --fork --kill-child "$0" "$@"
 . "$root/tests/vms/machines.sh"
+. "$root/tests/vms/data.sh"
 rm -rf "$work"
 mkdir -p "$work"
 trap 'rm -f "$work"/*.disk' EXIT

@@ -23,31 +23,26 @@ volumes:
     x-rkube: {class: fast, size: 300Mi}
 END
 
-# The clients use the machine $third, which has no copy.
-third=a
-sql() { PGPASSWORD=secret PGCONNECT_TIMEOUT=10 timeout 20 psql -h "$(address $third)" -U postgres -Atqc "$1"; }
-standby_status() {
-    on $third "rkubectl get -n bank pvc data --request-timeout=20s -o jsonpath='{.metadata.annotations.rkube\.dev/standby-status\.v1}'" | jq -er "$1"
-}
-copied_ms() { date -d "$(standby_status "$1")" +%s%3N; }
-has_copy_after() { [ "$(standby_status .state)" = protected ] && [ "$(copied_ms .copiedAt)" -gt "$1" ]; }
-is_writing() { [ "$(tail -n 1 "$work/acknowledged")" -gt "$1" ]; }
+# The clients use a machine that has no copy.
+connect_via() { via=$1 addresses=$(address "$1"); }
+project=bank
+connect_via a
 
 # Records acknowledged commits, until some of them are in the standby copy.
 start_client() {
     within 400 has_copy_after 0
     primary=$(standby_status .primary) standby=$(standby_status .node)
-    third=$(tr -d "$primary$standby" <<<abc)
+    connect_via "$(tr -d "$primary$standby" <<<abc)"
     echo 0 >"$work/acknowledged"
-    while sleep 0.5; do id=$(date +%s%3N); ! sql "insert into acks values($id)" 2>/dev/null || echo "$id" >>"$work/acknowledged"; done &
+    commit_times &
     client=$!
-    within 120 is_writing 0
-    within 200 has_copy_after $(($(date +%s%3N) + 5000))
+    within 120 has_committed_after 0
+    within 200 has_copy_after $(($(now_ms) + 5000))
 }
 
 # check_survivors FAILURE_TIME: the guests' clocks follow the host's to a second or two.
 check_survivors() {
-    within 900 is_writing $(($1 + 20000))
+    within 900 has_committed_after $(($1 + 20000))
     echo "queries succeed $((($(awk "\$1 > $1 { print; exit }" "$work/acknowledged") - $1) / 1000)) s after the failure"
     kill $client
     copied=$(copied_ms .failover.copiedAt)
@@ -56,13 +51,13 @@ check_survivors() {
     echo "$(wc -l <"$work/lost") of $(wc -l <"$work/acknowledged") commits are lost"
     [ -z "$(awk "NR > 1 && \$1 < $copied - 2000" "$work/lost")" ]
     [ -z "$(awk "\$1 > $(head -n 1 "$work/lost" | grep . || echo "$1") && \$1 < $1" "$work/present")" ]
-    on $third 'rkubectl compose -p bank exec -T db pg_amcheck --install-missing --heapallindexed postgres'
+    on $via 'rkubectl compose -p bank exec -T db pg_amcheck --install-missing --heapallindexed postgres'
 }
 
 within 600 sql 'create table acks(id bigint primary key)'
 start_client
 log "the primary, $primary, loses power"
-failure=$(date +%s%3N)
+failure=$(now_ms)
 power_off "$primary"
 check_survivors "$failure"
 power_on "$primary"
@@ -71,7 +66,7 @@ within 120 standby_status '.diverged[0]'
 
 start_client
 log "the primary and the standby lose power together, and only the standby, $standby, returns"
-acknowledged_copy=$(copied_ms .copiedAt) failure=$(date +%s%3N)
+acknowledged_copy=$(copied_ms .copiedAt) failure=$(now_ms)
 power_off "$primary"
 power_off "$standby"
 within 60 eval "! ip link show cable-$standby | grep LOWER_UP"

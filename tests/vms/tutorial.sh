@@ -43,11 +43,10 @@ kill -KILL $! || true
 cd checkout
 run_on_laptop tutorial '1,/^## Switch off/'
 rkubectl config get-contexts other
-visit=$(date +%s)
-status() { rkubectl get -n counter pvc data -o jsonpath='{.metadata.annotations.rkube\.dev/standby-status\.v1}' | jq -er "$1"; }
-within 200 eval '[ "$(status .state)" = protected ] && (($(date -d "$(status .copiedAt)" +%s) > visit))'
+project=counter
+within 200 has_copy_after "$(now_ms)"
 
-victim=$(status .primary)
+victim=$(standby_status .primary)
 survivor=$(tr abc bca <<<"$victim")
 log "$victim loses power"
 power_off "$victim"
@@ -84,7 +83,7 @@ rkubectl compose -p keep up -d
 rkubectl compose -p keep exec -T keep sh -c 'echo precious >/data/file'
 rkubectl uncordon b c
 within 120 rkubectl volume discard-diverged -n counter data --yes
-within 60 eval '[ "$(status ".diverged | length")" = 0 ]'
+within 60 eval '[ "$(standby_status ".diverged | length")" = 0 ]'
 rejects 'the volume keep/data' cluster remove a --yes
 rejects 'confirm with --yes' cluster remove a --move-volumes
 rejects 'remove it without --lost' cluster remove a --lost --yes
