@@ -225,6 +225,9 @@ impl fmt::Display for Denial {
     }
 }
 
+/// Ends the message of a `FailedMount` event while the node still creates or opens a standby volume.
+pub const VOLUME_OPENING: &str = "it is being opened";
+
 /// Whether a message in a pod's status says that the container runtime did not respond, and so nothing about the pod.
 pub fn is_runtime_unanswered(message: &str) -> bool {
     ["Unavailable", "DeadlineExceeded"]

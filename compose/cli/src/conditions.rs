@@ -3,9 +3,9 @@
 use super::state::{Container, Snapshot, State, Workload, is_scheduled, last_exit};
 use rkube_api::extensions::compose::OTHER_PROTOCOL;
 use rkube_api::extensions::kept;
-use rkube_api::object::{is_terminating, list, name, number, text};
+use rkube_api::object::{condition, is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
-use rkube_wire::diagnostics::is_runtime_unanswered;
+use rkube_wire::diagnostics::{VOLUME_OPENING, is_runtime_unanswered};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -300,11 +300,22 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
             _ => {}
         }
     }
-    let warning = snapshot.warning(pod).map(|event| text(&event["reason"]));
-    Some(match warning {
-        Some(reason @ ("FailedMount" | "FailedCreatePodSandBox")) => {
-            (format!("cannot start ({reason})"), Some(FAILURE_TIMEOUT))
-        }
-        _ => ("is starting".into(), Some(START_TIMEOUT)),
+    Some(match setup_failure(snapshot, pod) {
+        Some(reason) => (format!("cannot start ({reason})"), Some(FAILURE_TIMEOUT)),
+        None => ("is starting".into(), Some(START_TIMEOUT)),
     })
+}
+
+/// The reason of the event with which the node reports that it cannot set up a pod's volumes or its sandbox.
+fn setup_failure<'a>(snapshot: &Snapshot<'a>, pod: &Value) -> Option<&'a str> {
+    // The event outlasts the failure.
+    if condition(pod, "PodReadyToStartContainers")["status"] == "True" {
+        return None;
+    }
+    let event = snapshot.warning(pod)?;
+    if text(&event["message"]).ends_with(VOLUME_OPENING) {
+        return None;
+    }
+    let reason = text(&event["reason"]);
+    matches!(reason, "FailedMount" | "FailedCreatePodSandBox").then_some(reason)
 }

@@ -323,6 +323,26 @@ fn start_is_awaited_although_the_runtime_has_not_responded_once() {
 }
 
 #[test]
+fn setup_counts_as_failing_only_until_the_pod_has_its_sandbox() {
+    let opening = "cannot use volume v: it is being opened";
+    for (reason, message, has_sandbox, expected) in [
+        ("FailedMount", "m", "False", "cannot start (FailedMount)"),
+        ("FailedMount", "m", "True", "is starting"),
+        ("FailedMount", opening, "False", "is starting"),
+        ("FailedCreatePodSandBox", "m", "False", "cannot start (FailedCreatePodSandBox)"),
+        ("FailedCreatePodSandBox", "m", "True", "is starting"),
+    ] {
+        let mut pod =
+            pod("Pending", json!({"state": {"waiting": {"reason": "ContainerCreating"}}}));
+        pod["status"]["conditions"] =
+            json!([{"type": "PodReadyToStartContainers", "status": has_sandbox}]);
+        let event = json!({"kind": "Event", "involvedObject": {"uid": "p"}, "reason": reason, "message": message});
+        let cluster = [live(ONCE, json!({})), pod, event];
+        assert_eq!(verdict(&cluster, Goal::Started), expected, "{message} {has_sandbox}");
+    }
+}
+
+#[test]
 fn every_replica_must_meet_the_condition() {
     assert_eq!(
         verdict(&[live(ALWAYS, json!({"spec": {"replicas": 2}})), running(true)], Goal::Started),

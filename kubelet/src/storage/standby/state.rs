@@ -11,6 +11,7 @@ use nix::time::{ClockId, clock_gettime};
 use parking_lot::{Mutex, MutexGuard};
 use rkube_process::file;
 use rkube_standby::replica::Replica;
+use rkube_wire::diagnostics::VOLUME_OPENING;
 use rkube_wire::volumes::standby::{Assignment, Report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -231,7 +232,7 @@ impl Replicas {
             _ => bail!("this node has not been made its primary yet"),
         };
         if !entry.is_settled {
-            bail!("{}", entry.error.as_deref().unwrap_or("it is being opened"));
+            bail!("{}", entry.error.as_deref().unwrap_or(VOLUME_OPENING));
         }
         ensure!(entry.replica.may_start(&self.node, now()), "its standby does not respond");
         Ok(())
