@@ -64,7 +64,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
             ));
         }
         check_releases(&site)?;
-        let members = connect(login, &site).await?;
+        let members = connect(login, &mut site).await?;
         for member in &members {
             member.run(&setup.install_command(&["--dry-run"])).await?;
         }
@@ -190,7 +190,8 @@ impl Setup {
 }
 
 /// All members, the leader last, so that it changes once.
-pub async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
+pub async fn connect(login: &Login, site: &mut Site) -> Result<Vec<Machine>> {
+    site.recheck_problems().await?;
     let mut members = Vec::from_iter(&site.members);
     members.sort_by_key(|member| member.is_leader());
     let names = Vec::from_iter(members.into_iter().map(Member::name));

@@ -31,11 +31,7 @@ fn ready_nodes(site: &Site) -> Result<Vec<Node>> {
 pub async fn run(ctx: &Context, login: &Login) -> Result<()> {
     show_context(ctx).await?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
-    if let Some(problem) = site.names().into_iter().find_map(|name| site.problem(name)) {
-        return Err(unchanged(Error::msg(format!(
-            "{problem}; this command needs a healthy cluster"
-        ))));
-    }
+    site.require_health("this command").await.map_err(unchanged)?;
     let nodes = ready_nodes(&site)?;
     let switched = Vec::from_iter(nodes.iter().filter(|node| lacks_encryption(node)));
     if switched.is_empty() && !nodes.iter().any(requests_encryption) {

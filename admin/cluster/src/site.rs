@@ -23,6 +23,8 @@ pub const EXTENSION: &str = "rkube.dev/ssh.v1";
 const MEMBERS: &str = "/apis/rkube.dev/v1/members";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
+/// A busy member can miss a single check of its health.
+const RECHECKS: usize = 3;
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Site {
@@ -351,6 +353,29 @@ impl Site {
 
     pub fn first_problem(&self) -> Option<String> {
         self.names().into_iter().find_map(|name| self.problem(name))
+    }
+
+    /// Reads the cluster again while a machine seems unhealthy, so that only a lasting problem remains.
+    pub async fn recheck_problems(&mut self) -> Result<()> {
+        for _ in 0..RECHECKS {
+            if self.first_problem().is_none() {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.refresh().await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a machine is not healthy. `action` is the subject of the message, such as `a reboot`.
+    pub async fn require_health(&mut self, action: &str) -> Result<()> {
+        self.recheck_problems().await?;
+        match self.first_problem() {
+            Some(problem) => {
+                Err(Error::msg(format!("{problem}; {action} needs a healthy cluster")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Waits until `find_problem` finds none. After the timeout, the last problem is the error.

@@ -26,7 +26,7 @@ fn release(version: &str) -> Vec<u32> {
 pub async fn run(ctx: &Context, login: &Login, args: &UpgradeArgs) -> Result<()> {
     show_context(ctx).await?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
-    let machines = connect(login, &site).await.map_err(unchanged)?;
+    let machines = connect(login, &mut site).await.map_err(unchanged)?;
     let result = upgrade_all(&mut site, &machines, args).await;
     package::clean(&machines).await;
     result
@@ -66,10 +66,8 @@ async fn upgrade(site: &mut Site, machine: &Machine, package: &Staged) -> Result
     site.wait(problem).await
 }
 
-async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
-    if let Some(problem) = site.first_problem() {
-        return Err(Error::msg(format!("{problem}; an upgrade needs a healthy cluster")));
-    }
+async fn connect(login: &Login, site: &mut Site) -> Result<Vec<Machine>> {
+    site.require_health("an upgrade").await?;
     site.connect(login, &site.names_in_order_of_restart()).await
 }
 

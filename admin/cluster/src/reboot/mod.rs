@@ -79,10 +79,8 @@ impl<'a> Reboot<'a> {
         if args.run.as_ref().is_some_and(|command| command.contains('\n')) {
             return Err(Error::msg("--run takes one line; separate commands with `;`"));
         }
-        let site = Site::open(ctx, login, "").await?;
-        if let Some(problem) = site.first_problem() {
-            return Err(Error::msg(format!("{problem}; a reboot needs a healthy cluster")));
-        }
+        let mut site = Site::open(ctx, login, "").await?;
+        site.require_health("a reboot").await?;
         let all = site.names();
         if let Some(unknown) = args.machines.iter().find(|name| !all.contains(name.as_str())) {
             let all = Vec::from_iter(all).join(", ");
