@@ -329,10 +329,14 @@ pub fn unclaimed_data(pod: &Value) -> impl Iterator<Item = String> {
     })
 }
 
-/// A size such as `3.2Gi`.
+/// A size such as `3.2Gi`, `512B` or `0`.
 pub fn size_text(bytes: u64) -> String {
     let scaled = rkube_api::amounts::in_binary_unit(bytes.try_into().unwrap_or(i64::MAX));
-    scaled.map_or_else(|| bytes.to_string(), |(number, prefix)| number + prefix)
+    match scaled {
+        Some((number, prefix)) => number + prefix,
+        None if bytes == 0 => "0".into(),
+        None => format!("{bytes}B"),
+    }
 }
 
 /// What follows the result of a restore or a move, for each node that keeps the replaced data.

@@ -156,7 +156,7 @@ mod tests {
         for (last, expected) in [
             (
                 &[("/data/file", "file", 4), ("/data/socket", "socket", 0)][..],
-                "Passed(\"4 in 3 files",
+                "Passed(\"4B in 3 files",
             ),
             (&[("/data/file", "file", 5)], "has 4 bytes instead of 5"),
             (&[("/data/file", "symlink", 0)], "was not restored as a symlink"),
