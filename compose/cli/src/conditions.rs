@@ -308,14 +308,14 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
 
 /// The reason of the event with which the node reports that it cannot set up a pod's volumes or its sandbox.
 fn setup_failure<'a>(snapshot: &Snapshot<'a>, pod: &Value) -> Option<&'a str> {
-    // The event outlasts the failure.
-    if condition(pod, "PodReadyToStartContainers")["status"] == "True" {
-        return None;
-    }
     let event = snapshot.warning(pod)?;
-    if text(&event["message"]).ends_with(VOLUME_OPENING) {
-        return None;
-    }
     let reason = text(&event["reason"]);
-    matches!(reason, "FailedMount" | "FailedCreatePodSandBox").then_some(reason)
+    let is_failing = match reason {
+        // The sandbox starts while the volumes are prepared, so it proves nothing about them.
+        "FailedMount" => !text(&event["message"]).ends_with(VOLUME_OPENING),
+        // The event outlasts the failure.
+        "FailedCreatePodSandBox" => condition(pod, "PodReadyToStartContainers")["status"] != "True",
+        _ => false,
+    };
+    is_failing.then_some(reason)
 }

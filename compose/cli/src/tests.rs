@@ -323,11 +323,11 @@ fn start_is_awaited_although_the_runtime_has_not_responded_once() {
 }
 
 #[test]
-fn setup_counts_as_failing_only_until_the_pod_has_its_sandbox() {
+fn opening_volume_and_past_failure_of_the_sandbox_are_no_failures() {
     let opening = "cannot use volume v: it is being opened";
     for (reason, message, has_sandbox, expected) in [
         ("FailedMount", "m", "False", "cannot start (FailedMount)"),
-        ("FailedMount", "m", "True", "is starting"),
+        ("FailedMount", "m", "True", "cannot start (FailedMount)"),
         ("FailedMount", opening, "False", "is starting"),
         ("FailedCreatePodSandBox", "m", "False", "cannot start (FailedCreatePodSandBox)"),
         ("FailedCreatePodSandBox", "m", "True", "is starting"),
