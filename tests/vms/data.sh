@@ -10,13 +10,14 @@ now_ms() { date +%s%3N; }
 copied_ms() { date -d "$(standby_status "$1")" +%s%3N; }
 has_copy_after() { [ "$(standby_status .state)" = protected ] && (($(copied_ms .copiedAt) > $1)); }
 
-# sql STATEMENT: connects to the first of the comma-separated $addresses that accepts.
-sql() { PGPASSWORD=secret PGCONNECT_TIMEOUT=10 timeout 40 psql -h "$addresses" -U postgres -Atqc "$1"; }
+# sql STATEMENT: connects to the first of the comma-separated $addresses that accepts. $connect_seconds limits
+# each attempt, and $sql_seconds the whole command.
+sql() { PGPASSWORD=secret PGCONNECT_TIMEOUT=$connect_seconds timeout "$sql_seconds" psql -h "$addresses" -U postgres -Atqc "$1"; }
 
-# Commits the time each second until it is killed, and appends each acknowledged one to $work/acknowledged.
+# commit_times PAUSE: commits the time until it is killed, and appends each acknowledged one to $work/acknowledged.
 commit_times() {
     local id
-    while sleep 1; do
+    while sleep "$1"; do
         id=$(now_ms)
         ! sql "insert into acks values($id)" 2>/dev/null || echo "$id" >>"$work/acknowledged"
     done

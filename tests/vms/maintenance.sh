@@ -34,7 +34,7 @@ volumes:
 END
 rkubectl compose up --wait
 
-project=shop
+project=shop connect_seconds=5 sql_seconds=30
 # Both clients try the next machine if they cannot connect, as those of a name with three addresses do.
 addresses=$(address a),$(address b),$(address c)
 visit() { command curl -fsS --cacert root.pem --resolve "shop.example.com:443:$addresses" --connect-timeout 20 -m 60 https://shop.example.com/; }
@@ -52,7 +52,7 @@ within 600 eval 'rkubectl notify list | grep -E "^phone .* 0 +Ok"'
 
 log "all machines reboot"
 touch acknowledged
-commit_times &
+commit_times 1 &
 clients=$!
 while sleep 1; do visit >>visited 2>>failed || date >>failed; done &
 clients+=" $!"

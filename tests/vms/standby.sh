@@ -25,7 +25,7 @@ END
 
 # The clients use a machine that has no copy.
 connect_via() { via=$1 addresses=$(address "$1"); }
-project=bank
+project=bank connect_seconds=10 sql_seconds=20
 connect_via a
 
 # Records acknowledged commits, until some of them are in the standby copy.
@@ -34,7 +34,7 @@ start_client() {
     primary=$(standby_status .primary) standby=$(standby_status .node)
     connect_via "$(tr -d "$primary$standby" <<<abc)"
     echo 0 >"$work/acknowledged"
-    commit_times &
+    commit_times 0.5 &
     client=$!
     within 120 has_committed_after 0
     within 200 has_copy_after $(($(now_ms) + 5000))
