@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Fast polling ends this long after startup.
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
-/// The poll interval when the node is still not Ready after that, or the runtime did not respond.
+/// The poll interval when the node is still not Ready after that, or the runtime is disrupted.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The poll interval while the node is Ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -268,7 +268,7 @@ impl Reporter {
 
     fn poll_interval(&self, view: &View) -> Duration {
         match not_ready(view) {
-            None if view.is_unresponsive => SLOW_POLL_INTERVAL,
+            None if view.is_disrupted => SLOW_POLL_INTERVAL,
             None => READY_POLL_INTERVAL,
             Some(_) if self.began.elapsed() < FAST_POLL_DURATION => FAST_POLL_INTERVAL,
             Some(_) => SLOW_POLL_INTERVAL,

@@ -16,8 +16,8 @@ use rkube_wire::node_conditions::DISK_ALMOST_FULL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// The runtime's last status stays valid for this long after its last response: containers keep running without it, and
-/// a crashed runtime is restarted quickly.
+/// How long a ready runtime may be unresponsive or lack its network before the node is not ready. Containers keep running
+/// meanwhile, and the agent soon restarts a crashed runtime or restores a deleted CNI configuration.
 const RUNTIME_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The condition type and event reason for a node whose pod starts make no progress.
 pub const POD_START_STALLED: &str = "PodStartStalled";
@@ -39,10 +39,10 @@ pub struct View {
     pub version: Option<Version>,
     /// The runtime's status, or why it cannot be queried.
     pub runtime: Option<Result<RuntimeStatus, String>>,
-    /// When the runtime last responded.
-    pub last_response: Option<Instant>,
-    /// The last status call to the runtime failed.
-    pub is_unresponsive: bool,
+    /// When the runtime last reported that its network is ready.
+    pub last_working: Option<Instant>,
+    /// The last status call to the runtime failed, or reported a network that is not ready.
+    pub is_disrupted: bool,
     /// What the host lacks to start pods. The runtime reports ready regardless.
     pub host_error: Option<String>,
     /// Why the pod network could not be set up.
@@ -64,12 +64,13 @@ pub struct View {
 impl View {
     /// Records the result of a status call to the runtime.
     pub fn on_runtime(&mut self, response: Result<RuntimeStatus, String>, now: Instant) {
-        self.is_unresponsive = response.is_err();
-        if response.is_ok() {
-            self.last_response = Some(now);
+        let is_working = response.as_ref().is_ok_and(|status| status.network == Readiness::Ready);
+        self.is_disrupted = !is_working;
+        if is_working {
+            self.last_working = Some(now);
         }
         let is_recent = |at| now.duration_since(at) < RUNTIME_GRACE_PERIOD;
-        if response.is_ok() || !self.last_response.is_some_and(is_recent) {
+        if is_working || !self.last_working.is_some_and(is_recent) {
             self.runtime = Some(response);
         }
     }
@@ -321,17 +322,35 @@ mod tests {
         assert!(not_ready(&view).is_some(), "the runtime has never responded");
         view.on_runtime(response.clone(), at(1));
         view.on_runtime(refused(), at(30));
-        assert_eq!((not_ready(&view), view.is_unresponsive), (None, true));
+        assert_eq!((not_ready(&view), view.is_disrupted), (None, true));
         view.on_runtime(refused(), at(31));
         let why = "container runtime is down: connection refused";
         assert_eq!(not_ready(&view).as_deref(), Some(why));
         view.on_runtime(response, at(32));
-        assert_eq!((not_ready(&view), view.is_unresponsive), (None, false));
-        view.on_runtime(Ok(RuntimeStatus::default()), at(33));
+        assert_eq!((not_ready(&view), view.is_disrupted), (None, false));
+        let broken = RuntimeStatus { network: Readiness::Ready, ..RuntimeStatus::default() };
+        view.on_runtime(Ok(broken), at(33));
         assert!(
             not_ready(&view).is_some(),
             "a not-ready status from the runtime takes effect at once"
         );
+    }
+
+    #[test]
+    fn node_stays_ready_while_its_cni_configuration_is_restored() {
+        let mut view = View { runtime: None, ..ready_view() };
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let working = ready_view().runtime.unwrap().unwrap();
+        let why = "cni plugin not initialized";
+        let deleted = RuntimeStatus { network: Readiness::NotReady(why.into()), ..working.clone() };
+        view.on_runtime(Ok(deleted.clone()), at(0));
+        assert_eq!(not_ready(&view).as_deref(), Some(why), "the network has never been ready");
+        view.on_runtime(Ok(working), at(1));
+        view.on_runtime(Ok(deleted.clone()), at(30));
+        assert_eq!(not_ready(&view), None);
+        view.on_runtime(Ok(deleted), at(31));
+        assert_eq!(not_ready(&view).as_deref(), Some(why));
     }
 
     #[test]

@@ -130,7 +130,12 @@ const REPAIRED: &[Change] = &[
         "rm c/agent/containerd/containerd.sock",
         HAS_NEW_CONTAINERD,
     ),
-    heals("the CNI configuration is deleted", "rm c/agent/containerd/cni/*; new_pod", ""),
+    // A change of its Node makes the agent check the runtime at once. If it became unready, it would not get the new pod.
+    heals(
+        "the CNI configuration is deleted",
+        "rm c/agent/containerd/cni/*; rkubectl annotate node c changed=cni; new_pod",
+        "",
+    ),
     heals("the logs are unmounted", "umount /var/log/pods", "ls /var/log/pods | grep web"),
 ];
 
