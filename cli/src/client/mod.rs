@@ -29,6 +29,8 @@ pub use rkube_api::uri::escape;
 
 /// The connect timeout when there are other servers to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A build or an upload cannot continue on another connection, so it must outlast a busy server or a congested link.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `Accept` header for plain JSON.
 pub const JSON: &str = "application/json";
@@ -139,7 +141,8 @@ impl Http {
                 rkube_client::connect(config, route, protocol)
             }
         };
-        let servers = Endpoints::with_factory(&urls, client_by(Protocol::Http2)).map_err(|e| {
+        let http2 = Protocol::Http2 { ping_timeout: PING_TIMEOUT };
+        let servers = Endpoints::with_factory(&urls, client_by(http2)).map_err(|e| {
             Error::msg(format!("failed to create a client for {server}: {}", chain(&e)))
         })?;
         let upgrades = Endpoints::lazy(&urls, client_by(Protocol::Http1));

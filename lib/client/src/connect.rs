@@ -24,7 +24,7 @@ use tower::{BoxError, Service};
 
 /// The timeout for connecting, including the TLS handshake, unless the configuration sets another.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time between two pings, and the timeout for their acknowledgement.
+/// How long a connection with open requests may be silent before it gets a ping.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether a server is inside the cluster. A `proxy-url` in the configuration applies in both cases.
@@ -41,8 +41,8 @@ pub enum Route {
 pub enum Protocol {
     /// HTTP/1.1 only, which can upgrade connections.
     Http1,
-    /// HTTP/2 if the server supports it, with pings that detect an unresponsive server.
-    Http2,
+    /// HTTP/2 if the server supports it. If a ping gets no response in time, all requests on the connection fail.
+    Http2 { ping_timeout: Duration },
 }
 
 /// Loads the current context of a kubeconfig. Unlike kube, it does not take `HTTPS_PROXY` as the
@@ -96,8 +96,11 @@ pub fn connect_to(
         }
     };
     let mut tls = tls_config(&config)?;
-    if protocol == Protocol::Http2 {
+    let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+    builder.timer(TokioTimer::new()).pool_timer(TokioTimer::new());
+    if let Protocol::Http2 { ping_timeout } = protocol {
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        builder.http2_keep_alive_interval(PING_INTERVAL).http2_keep_alive_timeout(ping_timeout);
     }
     let name: Arc<dyn ResolveServerName + Send + Sync> = match config.tls_server_name.clone() {
         Some(name) => Arc::new(FixedServerNameResolver::new(name.try_into().map_err(invalid)?)),
@@ -117,12 +120,7 @@ pub fn connect_to(
             tokio::time::timeout(timeout, connecting).await.unwrap_or_else(|_| Err(timed_out()))
         })
     });
-    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .pool_timer(TokioTimer::new())
-        .http2_keep_alive_interval(PING_INTERVAL)
-        .http2_keep_alive_timeout(PING_INTERVAL)
-        .build::<_, Body>(connector);
+    let client = builder.build::<_, Body>(connector);
     let service = tower::ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))

@@ -36,6 +36,7 @@ use rkube_transport::CertificateError::{NotValidYet, NotValidYetContext};
 use serde_json::{Value, json};
 use std::error::Error as StdError;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The DNS name in every member's serving certificate.
@@ -45,6 +46,8 @@ pub const SERVER_NAME: &str = "kubernetes";
 pub const MEMBERS_EXTENSION: &str = "rkube.dev/members";
 /// The client fails over after this many consecutive 503 responses, which indicate a member without a leader.
 const MAX_REJECTIONS: u32 = 2;
+/// A component must reach another member before its leases expire, and it repeats the requests that have failed.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the additional servers listed in a kubeconfig's cluster entry.
 pub fn members(cluster: &Value) -> Vec<String> {
@@ -385,7 +388,7 @@ fn member_client(config: &kube::Config, url: &str) -> Result<kube::Client, kube:
     config.connect_timeout = Some(connect::CONNECT_TIMEOUT);
     // Failover replaces kube's retries.
     config.default_retry = false;
-    connect::connect_to(to, config, Route::Internal, Protocol::Http2)
+    connect::connect_to(to, config, Route::Internal, Protocol::Http2 { ping_timeout: PING_TIMEOUT })
 }
 
 #[cfg(test)]
