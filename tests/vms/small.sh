@@ -6,6 +6,7 @@ use_laptop a
 cp ssh ssh_config
 oom_kills() { on a "awk '/^oom_kill / {print \$2}' /proc/vmstat"; }
 site() { rkubectl get pods -n counter -o jsonpath='{..containerStatuses[*].containerID}'; }
+has_small_proxy() { on a "awk '/^RssAnon/ {print; exit \$2 > 25000}' /proc/\$(pgrep -xo rkube-proxy)/status"; }
 assert_undisturbed() {
     [ "$(site)" = "$before" ]
     curl -fsS "https://$DOMAIN/"
@@ -48,6 +49,7 @@ on a "ss -Htn state established 'sport = :443' | wc -l; grep ^TCP /proc/net/sock
 assert_undisturbed
 [ "$(oom_kills)" = 0 ]
 kill $clients
+within 120 has_small_proxy
 
 log "a build that needs more than the machine can spare fails alone"
 assert_build_fails 'ran out of memory' 'FROM busybox' 'RUN dd if=/dev/zero of=/dev/null bs=400M count=1'

@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 
 /// More threads than this bring no speedup.
 const MAX_THREADS: usize = 16;
-/// How often idle connections are checked for expiry.
+/// How often idle connections are checked for expiry, and free memory returns to the kernel.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(20);
 /// How long requests in flight may take to finish once the proxy stops.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,6 +75,8 @@ impl Workers {
                 {
                     pool.sweep();
                     swept.iter().for_each(|limiter| limiter.sweep());
+                    // The allocator does this only during allocations, and an idle thread has none.
+                    mimalloc::collect(true);
                 }
                 open.close();
                 let _ = tokio::time::timeout(DRAIN_TIMEOUT, open.wait()).await;
