@@ -81,14 +81,17 @@ impl Summary {
 /// untouched pages, so call this before the log is read.
 pub(crate) fn allocate_early() {
     static ONCE: Once = Once::new();
-    ONCE.call_once(|| drop(sled::Config::new().temporary(true).flush_every_ms(None).open()));
+    ONCE.call_once(|| drop(sled_config().temporary(true).open()));
+}
+
+fn sled_config() -> sled::Config {
+    sled::Config::new().cache_capacity(CACHE_BYTES).flush_every_ms(None)
 }
 
 pub(super) fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
     let begun = Instant::now();
     loop {
-        let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES);
-        match config.flush_every_ms(None).open() {
+        match sled_config().path(dir).open() {
             Err(sled::Error::Io(error))
                 if error.kind() == std::io::ErrorKind::Other && begun.elapsed() < LOCK_TIMEOUT =>
             {
