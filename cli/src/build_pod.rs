@@ -136,7 +136,10 @@ async fn wait_until_running(http: &Http, namespace: &str, pod: &str) -> Result<(
         } else if status["phase"] == "Running" {
             return Ok(());
         }
-        if let Some(why) = status["containerStatuses"][0]["state"]["waiting"]["message"].as_str() {
+        let waiting = &status["containerStatuses"][0]["state"]["waiting"];
+        if waiting["reason"] != "ContainerCreating"
+            && let Some(why) = waiting["message"].as_str()
+        {
             return Err(failed(why));
         }
     }

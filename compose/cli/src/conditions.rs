@@ -300,20 +300,22 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
             _ => {}
         }
     }
-    Some(match setup_failure(snapshot, pod) {
+    Some(match setup_failure(snapshot, pod, container.status()) {
         Some(reason) => (format!("cannot start ({reason})"), Some(FAILURE_TIMEOUT)),
         None => ("is starting".into(), Some(START_TIMEOUT)),
     })
 }
 
-/// The reason of the event with which the node reports that it cannot set up a pod's volumes or its sandbox.
-fn setup_failure<'a>(snapshot: &Snapshot<'a>, pod: &Value) -> Option<&'a str> {
+/// The reason of the event with which the node reports that it cannot set up a pod's volumes or its sandbox. An event
+/// outlasts its failure, so the status of the pod or of its container must confirm it.
+fn setup_failure<'a>(snapshot: &Snapshot<'a>, pod: &Value, status: &Value) -> Option<&'a str> {
     let event = snapshot.warning(pod)?;
     let reason = text(&event["reason"]);
     let is_failing = match reason {
-        // The sandbox starts while the volumes are prepared, so it proves nothing about them.
-        "FailedMount" => !text(&event["message"]).ends_with(VOLUME_OPENING),
-        // The event outlasts the failure.
+        "FailedMount" => {
+            let cause = text(&status["state"]["waiting"]["message"]);
+            !cause.is_empty() && !cause.ends_with(VOLUME_OPENING)
+        }
         "FailedCreatePodSandBox" => condition(pod, "PodReadyToStartContainers")["status"] != "True",
         _ => false,
     };

@@ -323,20 +323,21 @@ fn start_is_awaited_although_the_runtime_has_not_responded_once() {
 }
 
 #[test]
-fn opening_volume_and_past_failure_of_the_sandbox_are_no_failures() {
+fn opening_volume_and_past_failures_of_the_setup_are_no_failures() {
     let opening = "cannot use volume v: it is being opened";
     for (reason, message, has_sandbox, expected) in [
         ("FailedMount", "m", "False", "cannot start (FailedMount)"),
         ("FailedMount", "m", "True", "cannot start (FailedMount)"),
         ("FailedMount", opening, "False", "is starting"),
-        ("FailedCreatePodSandBox", "m", "False", "cannot start (FailedCreatePodSandBox)"),
-        ("FailedCreatePodSandBox", "m", "True", "is starting"),
+        ("FailedMount", "", "False", "is starting"),
+        ("FailedCreatePodSandBox", "", "False", "cannot start (FailedCreatePodSandBox)"),
+        ("FailedCreatePodSandBox", "", "True", "is starting"),
     ] {
-        let mut pod =
-            pod("Pending", json!({"state": {"waiting": {"reason": "ContainerCreating"}}}));
+        let waiting = json!({"reason": "ContainerCreating", "message": message});
+        let mut pod = pod("Pending", json!({"state": {"waiting": waiting}}));
         pod["status"]["conditions"] =
             json!([{"type": "PodReadyToStartContainers", "status": has_sandbox}]);
-        let event = json!({"kind": "Event", "involvedObject": {"uid": "p"}, "reason": reason, "message": message});
+        let event = json!({"kind": "Event", "involvedObject": {"uid": "p"}, "reason": reason, "message": "m"});
         let cluster = [live(ONCE, json!({})), pod, event];
         assert_eq!(verdict(&cluster, Goal::Started), expected, "{message} {has_sandbox}");
     }

@@ -524,8 +524,8 @@ fn waiting(
     }
     let has_init = spec_of(state)
         .is_some_and(|s| s.init_containers.iter().flatten().any(|c| init_role(c) == Role::Init));
-    if let Volumes::Failed { .. } = state.volumes {
-        return Some(wait("ContainerCreating", ""));
+    if let Volumes::Failed { message, .. } = &state.volumes {
+        return Some(wait("ContainerCreating", message));
     }
     Some(wait(if has_init { "PodInitializing" } else { "ContainerCreating" }, ""))
 }

@@ -377,6 +377,11 @@ async fn env_and_volumes_are_populated_from_api_objects() {
     })
     .await
     .unwrap();
+    let names_cause = |pod: &Value| {
+        let message = &pod["status"]["containerStatuses"][0]["state"]["waiting"]["message"];
+        message.as_str().is_some_and(|message| message.contains(r#""settings" not found"#))
+    };
+    node.api.until(&path, "waiting for the ConfigMap", names_cause).await;
     node.api.put(map, json!({"data": {"color": "blue"}}));
     let pod = node.api.until(&path, "running", |pod| phase(pod) == "Running").await;
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();
