@@ -377,7 +377,8 @@ async fn env_and_volumes_are_populated_from_api_objects() {
     })
     .await
     .unwrap();
-    let names_cause = |pod: &Value| {
+    let names_cause = |pod: Option<&Value>| {
+        let pod = pod.unwrap_or(&Value::Null);
         let message = &pod["status"]["containerStatuses"][0]["state"]["waiting"]["message"];
         message.as_str().is_some_and(|message| message.contains(r#""settings" not found"#))
     };
