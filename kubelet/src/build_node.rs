@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::diagnostics::oom;
 use crate::egress::Egress;
+use crate::eviction::builds::limited_cgroup;
 use crate::eviction::preemption::RunningBuild;
 use crate::host::cgroup::MemoryPeak;
 use crate::images::sharing::Viewer;
@@ -119,11 +120,13 @@ impl Node for BuildNode {
     }
 
     fn oom_kills(&self, sandbox: &Sandbox) -> u64 {
-        memory_peak(&self.context, sandbox).map_or(0, |peak| peak.kills)
+        let cgroup = self.context.config.cgroup_of(uid_of(sandbox));
+        memory_peak(&self.context, &cgroup).map_or(0, |peak| peak.kills)
     }
 
     fn has_reached_memory_limit(&self, sandbox: &Sandbox) -> bool {
-        let peak = memory_peak(&self.context, sandbox);
+        let cgroup = limited_cgroup(&self.context.config, uid_of(sandbox));
+        let peak = memory_peak(&self.context, &cgroup);
         oom::reached(peak, peak.and_then(|peak| peak.limit))
     }
 
@@ -138,10 +141,13 @@ impl Node for BuildNode {
     }
 }
 
-fn memory_peak(context: &Context, sandbox: &Sandbox) -> Option<MemoryPeak> {
-    let cgroup = context.config.cgroup_of(&sandbox.config.metadata.as_ref()?.uid);
+fn uid_of(sandbox: &Sandbox) -> &str {
+    sandbox.config.metadata.as_ref().map_or("", |metadata| &metadata.uid)
+}
+
+fn memory_peak(context: &Context, cgroup: &str) -> Option<MemoryPeak> {
     if cgroup.is_empty() {
         return None;
     }
-    context.cgroups.memory_peak(&cgroup)
+    context.cgroups.memory_peak(cgroup)
 }

@@ -2,6 +2,7 @@
 
 use crate::config::KubeletConfig;
 use crate::eviction::preemption::RunningBuilds;
+use crate::host::cgroup::names::BUILD_UID_PREFIX;
 use crate::tenants::Tenants;
 use parking_lot::Mutex;
 use rkube_builder::{Builder, Settings};
@@ -11,6 +12,8 @@ pub struct Builds {
     pub builder: Builder,
     pub running: RunningBuilds,
     pub tenants: Tenants,
+    /// The memory limit of the cgroup that contains the sandboxes, once it is set. Locked while that cgroup changes.
+    pub shared_limit: tokio::sync::Mutex<Option<u64>>,
     /// The pod UIDs of the sandboxes.
     uids: Mutex<BTreeSet<String>>,
 }
@@ -26,6 +29,7 @@ impl Builds {
             builder: Builder::new(settings),
             running: RunningBuilds::default(),
             tenants: Tenants::default(),
+            shared_limit: tokio::sync::Mutex::default(),
             uids: Mutex::default(),
         }
     }
@@ -35,8 +39,10 @@ impl Builds {
         self.uids.lock().clone()
     }
 
-    pub fn reserve_uid(&self) -> String {
-        let uid = format!("build-{}", rkube_builder::unique_name());
+    /// The cgroup that contains the sandboxes is not removed while a UID is reserved.
+    pub async fn reserve_uid(&self) -> String {
+        let _no_removal = self.shared_limit.lock().await;
+        let uid = format!("{BUILD_UID_PREFIX}{}", rkube_builder::unique_name());
         self.uids.lock().insert(uid.clone());
         uid
     }

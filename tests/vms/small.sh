@@ -55,7 +55,7 @@ log "a build that needs more than the machine can spare fails alone"
 assert_build_fails 'ran out of memory' 'FROM busybox' 'RUN dd if=/dev/zero of=/dev/null bs=400M count=1'
 assert_undisturbed
 
-log "two stages that fit only one at a time are cancelled"
+log "two stages that fit only one at a time fail"
 hold='RUN dd if=/dev/zero bs=150M count=1 | sleep'
-assert_build_fails 'ran low on memory' 'FROM busybox AS first' "$hold 300" 'FROM busybox' "$hold 301" 'COPY --from=first /bin /first'
+assert_build_fails 'ran out of memory' 'FROM busybox AS first' "$hold 300" 'FROM busybox' "$hold 301" 'COPY --from=first /bin /first'
 assert_undisturbed

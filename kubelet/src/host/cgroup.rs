@@ -18,7 +18,7 @@ pub use usage::{Limits, MemoryPeak, Usage};
 use crate::host::mount_table::MountTable;
 use crate::host::processes::{self, Allowance};
 use crate::pod::rules::resize;
-use crate::pod::spec::resources::{CFS_PERIOD_MICROS, PodLimits};
+use crate::pod::spec::resources::{CFS_PERIOD_MICROS, PodLimits, shares};
 use anyhow::{Result, bail};
 use nix::errno::Errno;
 use std::collections::BTreeSet;
@@ -199,13 +199,14 @@ impl Cgroups {
     }
 
     /// Lets other pods preempt a pod's processes, and gives their disk requests more weight, as far as the kernel and its
-    /// I/O scheduler support that. Call it after [`Cgroups::share`], because the shares of an idle cgroup cannot be set.
+    /// I/O scheduler support that. [`Cgroups::share`] fails afterwards, because the shares of an idle cgroup cannot be set.
     pub fn lower_priority(&self, cgroup: &str) {
         let report = |setting: &str, result: io::Result<()>| {
             if let Err(error) = result {
                 tracing::debug!(%error, cgroup, setting, "failed to lower the priority of a cgroup");
             }
         };
+        report("shares", self.share(cgroup, shares(0)));
         if let Some(slice) = names::slice(cgroup) {
             // For systemd, the weight 0 means idle.
             for (property, weight) in [("CPUWeight", 0), ("IOWeight", 1)] {
@@ -250,7 +251,9 @@ impl Cgroups {
 
     /// The UIDs of all pods that have a cgroup below `root`.
     pub fn pods(&self, root: &str) -> io::Result<Vec<String>> {
-        Ok(self.children(root)?.iter().filter_map(|name| names::pod_uid(name)).collect())
+        let mut cgroups = self.children(root)?;
+        cgroups.extend(self.children(&names::of_builds(root))?);
+        Ok(cgroups.iter().filter_map(|name| names::pod_uid(name)).collect())
     }
 
     /// The IDs of the containers that have a cgroup below the pod's cgroup.

@@ -433,7 +433,7 @@ fn interruptions(cluster: &Cluster) {
             .any(|entry| entry.unwrap().file_name().to_string_lossy().contains(part))
     };
     let is_clean = || {
-        let entries = [("build/work", ""), ("pods", "build-"), ("logs", "build-")];
+        let entries = [("build/work", ""), ("pods", "builder-"), ("logs", "builder-")];
         let has_files =
             entries.iter().any(|(name, part)| has_entry(&agent_dir(cluster).join(name), part));
         let is_clean = !has_files

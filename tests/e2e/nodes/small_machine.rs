@@ -88,6 +88,7 @@ fn shortages() {
     assert_eq!(first_pod.lines().count(), 1);
 
     build_is_limited_to_the_spare_memory(&site);
+    stages_share_the_spare_memory(&site);
     build_is_cancelled_when_memory_runs_low(&site);
     build_is_cancelled_when_the_disk_runs_low(&site);
     assert_eq!(site.running_pods(), first_pod);
@@ -109,12 +110,24 @@ fn build_is_limited_to_the_spare_memory(site: &Site) {
     assert!(error.contains(expected), "{error}");
 }
 
+fn stages_share_the_spare_memory(site: &Site) {
+    let hold = "dd if=/dev/zero bs=120M count=1 | sleep";
+    let stages = format!("{hold} 15\nFROM base\nRUN {hold} 16\nCOPY --from=0 /bin /first");
+    let error = site.failed_build(&stages);
+    assert!(error.contains("ran out of memory: the node could spare 180 MiB"), "{error}");
+    eventually("the next build gets a new limit", 30, || {
+        let path =
+            "/sys/fs/cgroup$RKUBE_CGROUP_ROOT/builds /sys/fs/cgroup/*$RKUBE_CGROUP_ROOT/builds";
+        site.0.shell(&format!("ls -d {path}")).stdout.is_empty().then_some(())
+    });
+}
+
 fn build_is_cancelled_when_memory_runs_low(site: &Site) {
     let error = std::thread::scope(|scope| {
         let build = scope.spawn(|| site.failed_build(&format!("sleep {BUILD_SLEEP}")));
         eventually("the build runs", 60, || site.sleeping_build());
         let idle = site.shell(
-            "cd /sys/fs/cgroup; [ ! -d cpu ] || cd cpu; cat .$RKUBE_CGROUP_ROOT/podbuild-*/cpu.idle",
+            "cd /sys/fs/cgroup; [ ! -d cpu ] || cd cpu; cat .$RKUBE_CGROUP_ROOT/builds/cpu.idle",
         );
         site.set_available_mib(60);
         eventually("the build is killed", 30, || site.sleeping_build().is_none().then_some(()));

@@ -4,6 +4,8 @@
 const SLICE_SUFFIX: &str = ".slice";
 /// Prefix and suffix around a container's ID.
 const SCOPE: (&str, &str) = ("cri-containerd-", ".scope");
+/// Begins the UID of a sandbox that the node starts for a build.
+pub const BUILD_UID_PREFIX: &str = "builder-";
 
 /// The systemd unit name of a cgroup, if the cgroup is a slice.
 pub fn slice(cgroup: &str) -> Option<&str> {
@@ -33,9 +35,20 @@ fn stem(cgroup: &str) -> Option<&str> {
     slice(cgroup)?.strip_suffix(SLICE_SUFFIX)
 }
 
+/// The cgroup that contains the sandboxes of builds.
+pub fn of_builds(root: &str) -> String {
+    child(root, "builds")
+}
+
+/// Whether the cgroup of a pod is below [`of_builds`].
+pub fn is_build(uid: &str) -> bool {
+    uid.starts_with(BUILD_UID_PREFIX)
+}
+
 /// The cgroup of a pod.
 pub fn of_pod(root: &str, uid: &str) -> String {
-    child(root, &format!("pod{uid}"))
+    let parent = if is_build(uid) { of_builds(root) } else { root.to_owned() };
+    child(&parent, &format!("pod{uid}"))
 }
 
 /// Extracts the pod UID from a cgroup name.
@@ -72,6 +85,17 @@ mod tests {
             assert_eq!((pod_uid(pod).as_deref(), container_id(container)), (Some("1-2"), "c0"));
         }
         assert_eq!(pod_uid("rkube-other.slice"), None);
+    }
+
+    #[test]
+    fn sandboxes_of_builds_have_a_common_parent() {
+        for (root, parent, pod) in [
+            ("/rkube", "builds", "podbuilder-1"),
+            ("/rkube.slice", "rkube-builds.slice", "rkube-builds-podbuilder_1.slice"),
+        ] {
+            assert_eq!(of_pod(root, "builder-1"), format!("{root}/{parent}/{pod}"));
+            assert_eq!((pod_uid(parent), pod_uid(pod).as_deref()), (None, Some("builder-1")));
+        }
     }
 
     #[test]

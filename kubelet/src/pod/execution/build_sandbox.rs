@@ -61,7 +61,7 @@ pub fn template(hosts: &[ExtraHost]) -> Result<Pod> {
 
 /// Starts a sandbox for a [`template`].
 pub async fn start(context: &Arc<Context>, mut pod: Pod, host_network: bool) -> Result<Sandbox> {
-    let uid = context.builds.reserve_uid();
+    let uid = context.builds.reserve_uid().await;
     pod.metadata.uid = Some(uid.clone());
     pod.spec.get_or_insert_default().host_network = Some(host_network);
     // The pod manager removes what a failed start leaves behind.

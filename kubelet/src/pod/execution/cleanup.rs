@@ -1,6 +1,7 @@
 //! Releases and removes what a pod without processes has on its node.
 
 use crate::context::Context;
+use crate::eviction;
 use crate::host::mounts::unmount_below;
 use crate::logs::deleted_logs::DeletedLogs;
 use crate::metrics::time_cgroup;
@@ -47,7 +48,8 @@ pub async fn clean(
         }
         let cgroup = config.cgroup_of(&uid);
         time_cgroup("destroy", || context.cgroups.remove(&cgroup))
-            .with_context(|| format!("failed to remove cgroup {cgroup}"))
+            .with_context(|| format!("failed to remove cgroup {cgroup}"))?;
+        eviction::builds::release(&context, &uid)
     };
     tokio::task::spawn_blocking(remove).await?
 }
