@@ -245,19 +245,22 @@ impl Http {
             let response = self.send(request).await?;
             response.into_body().collect_bytes().await.map_err(|e| self.unreachable(&e))
         };
-        let response = match self.timeout {
-            None => work.await?,
-            Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| {
-                Error::Unreachable(format!(
-                    "Unable to connect to the server: no response from {} within {limit:?} (--request-timeout)",
-                    self.server
-                ))
-            })??,
-        };
+        let response = self.within_timeout(work).await?;
         if self.verbosity >= 8 {
             self.io.note(format!("Response Body: {}", String::from_utf8_lossy(&response)));
         }
         Ok(response)
+    }
+
+    /// Limits the duration of a request to `--request-timeout`.
+    pub async fn within_timeout<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        let Some(limit) = self.timeout else { return request.await };
+        tokio::time::timeout(limit, request).await.map_err(|_| {
+            Error::Unreachable(format!(
+                "Unable to connect to the server: no response from {} within {limit:?} (--request-timeout)",
+                self.server
+            ))
+        })?
     }
 
     async fn value(

@@ -116,9 +116,16 @@ async fn raw(ctx: &Context, path: &str) -> Result<()> {
             "--raw must be a valid URL path: {path:?} does not begin with /"
         )));
     }
-    let bytes = ctx.http().await?.bytes(http::Method::GET, path, "*/*", JSON, Vec::new()).await?;
-    ctx.io.print_raw(bytes);
-    Ok(())
+    let http = ctx.http().await?;
+    // The path may be that of a watch or of a log.
+    let print = async {
+        let mut pieces = std::pin::pin!(http.stream(path).await?);
+        while let Some(piece) = pieces.next().await {
+            ctx.io.print_raw(piece?);
+        }
+        Ok(())
+    };
+    http.within_timeout(print).await
 }
 
 /// The targets to request, and whether rows need a kind prefix to be distinguishable.
