@@ -245,7 +245,8 @@ impl Http {
             let response = self.send(request).await?;
             response.into_body().collect_bytes().await.map_err(|e| self.unreachable(&e))
         };
-        let response = self.within_timeout(work).await?;
+        // Unboxed, this large future would be a part of every command's.
+        let response = self.within_timeout(Box::pin(work)).await?;
         if self.verbosity >= 8 {
             self.io.note(format!("Response Body: {}", String::from_utf8_lossy(&response)));
         }
