@@ -92,7 +92,7 @@ pub async fn run(ctx: &Context, args: &GetArgs) -> Result<()> {
     let past = args.at.context(ctx).await?;
     let ctx = past.as_ref().unwrap_or(ctx);
     if let Some(path) = &args.raw {
-        return raw(ctx, path).await;
+        return crate::raw::get(ctx, path).await;
     }
     if args.output_watch_events && !args.watch && !args.watch_only {
         return Err(Error::msg(
@@ -108,24 +108,6 @@ pub async fn run(ctx: &Context, args: &GetArgs) -> Result<()> {
         Format::Human { wide } => tables(ctx, args, &targets, several, *wide).await,
         _ => objects(ctx, args, &targets, &format).await,
     }
-}
-
-async fn raw(ctx: &Context, path: &str) -> Result<()> {
-    if !path.starts_with('/') {
-        return Err(Error::msg(format!(
-            "--raw must be a valid URL path: {path:?} does not begin with /"
-        )));
-    }
-    let http = ctx.http().await?;
-    // The path may be that of a watch or of a log.
-    let print = async {
-        let mut pieces = std::pin::pin!(http.stream(path).await?);
-        while let Some(piece) = pieces.next().await {
-            ctx.io.print_raw(piece?);
-        }
-        Ok(())
-    };
-    http.within_timeout(print).await
 }
 
 /// The targets to request, and whether rows need a kind prefix to be distinguishable.

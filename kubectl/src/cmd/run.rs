@@ -2,7 +2,6 @@
 
 use super::set::env::check_name;
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use futures::StreamExt;
 use rkube_api::object::is_finished;
 use rkube_cli::change::{ChangeFlags, DryRun};
 use rkube_cli::context::Context;
@@ -324,11 +323,7 @@ async fn attached(ctx: &Context, args: &RunArgs, mut info: Info) -> Result<()> {
 async fn follow_log(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
     let container = rkube_cli::client::escape(&args.name);
     let log = format!("{}/log?container={container}&follow=true", info.path());
-    let mut pieces = std::pin::pin!(ctx.http().await?.stream(&log).await?);
-    while let Some(piece) = pieces.next().await {
-        ctx.io.print_raw(piece?);
-    }
-    Ok(())
+    crate::raw::print_response(ctx, &log).await
 }
 
 /// Unless the restart policy is `Always`, waits for the pod and exits with its container's code.
