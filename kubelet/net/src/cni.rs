@@ -5,9 +5,9 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 use rkube_process::file;
+use rkube_process::programs::RUN_TIMEOUT;
 use serde_json::json;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tokio::process::Command;
 
 /// The default CNI configuration directory of container runtimes.
@@ -19,7 +19,6 @@ pub const CONFLIST_FILE: &str = "10-rkube.conflist";
 /// The version of the specification. Plugins support it from release 0.8 on; 1.0.0 requires release 1.0
 /// and adds nothing that this configuration uses.
 const SPEC_VERSION: &str = "0.4.0";
-const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The directory in which this machine has the plugins.
 pub fn plugin_dir() -> Option<&'static str> {
@@ -31,10 +30,10 @@ pub fn plugin_dir() -> Option<&'static str> {
 pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<()> {
     for plugin in plugins(dir, has_ipv6) {
         let shown = plugin.display();
-        let checked = tokio::time::timeout(PLUGIN_TIMEOUT, check_plugin(&plugin)).await;
+        let checked = tokio::time::timeout(RUN_TIMEOUT, check_plugin(&plugin)).await;
         let Ok(checked) = checked else {
             bail!(
-                "the CNI plugin {shown} has not responded within {PLUGIN_TIMEOUT:?}; check whether the machine or its disk \
+                "the CNI plugin {shown} has not responded within {RUN_TIMEOUT:?}; check whether the machine or its disk \
                  is overloaded"
             );
         };
