@@ -26,6 +26,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum number of incoming connections. Each peer has one, and occasionally a second for a status request.
 const MAX_CONNECTIONS: usize = 256;
+/// The least time that a linked member gets for its status. The link's pings show that it runs, and a request needs a
+/// new connection, which takes seconds on a busy machine or a slow network.
+const LINKED_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configuration of the peer transport.
 #[derive(Clone)]
@@ -167,16 +170,19 @@ impl<I: Inbox> Peers<I> {
         }
     }
 
-    /// Queries the status of the members concurrently, waiting at most `timeout` for each. The results are in the order
-    /// of `members`. This member's own status needs no call.
+    /// Queries the status of the members concurrently, waiting at most `timeout` for each one that has no link. The
+    /// results are in the order of `members`. This member's own status needs no call.
     pub async fn statuses(
         &self,
         members: &[Member],
         timeout: Duration,
     ) -> Vec<(u64, Result<PeerStatus, PeerError>)> {
+        let links = self.metrics();
         let query = |member: &Member| {
             let id = member.id;
             let address = member.info.peer_address.clone();
+            let is_linked = links.get(&id).is_some_and(|link| link.sending);
+            let timeout = if is_linked { timeout.max(LINKED_STATUS_TIMEOUT) } else { timeout };
             async move {
                 let call = self.status(id, &address, StatusRequest::default());
                 let result = tokio::time::timeout(timeout, call).await;

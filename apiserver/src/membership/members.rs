@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long to wait for the status of other members.
+/// How long to wait for the status of a member that has no link.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Two clocks that differ by no more than this agree.
 const MAX_CLOCK_DIFFERENCE_SECONDS: i64 = 4;

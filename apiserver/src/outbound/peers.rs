@@ -32,7 +32,8 @@ pub struct PeerStatus {
 
 /// Queries other members over the peer transport.
 pub trait PeerStatuses: Send + Sync {
-    /// Queries the members concurrently, waiting at most `timeout` for each. Returns one result per member, in order.
+    /// Queries the members concurrently, waiting at most `timeout` for each one that has no link. Returns one result per
+    /// member, in order.
     fn statuses(
         &self,
         members: Vec<Member>,

@@ -32,6 +32,13 @@ async fn unresponsive_member_does_not_delay_other_statuses() {
 }
 
 #[tokio::test]
+async fn linked_member_may_be_slower_than_the_timeout() {
+    let (one, two) = pair(&Ca::default()).await;
+    let results = one.peers.statuses(&[listed(2, &two.address)], Duration::ZERO).await;
+    assert_matches!(&results[0].1, Ok(status) if status.member_id == 2);
+}
+
+#[tokio::test]
 async fn non_member_gets_no_status() {
     let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
