@@ -12,7 +12,7 @@ use rkube_hollow::HollowConfig;
 pub async fn run(args: HollowArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let client = match &args.kubeconfig {
-        Some(path) => client::with_failover(path, None).await?,
+        Some(path) => client::with_failover(path).await?,
         None => default_client()
             .await
             .context("failed to load the kubeconfig or in-cluster configuration")?,

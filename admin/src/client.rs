@@ -27,20 +27,19 @@ pub async fn admin(args: &AdminArgs) -> Result<Client> {
     if let Some(server) = &args.server {
         token::https_url(server)?;
     }
-    with_failover(path, args.server.as_deref()).await
+    let (config, members) = read(path).await?;
+    let urls = args.server.clone().map_or(members, |server| vec![server]);
+    Ok(Endpoints::for_command(config, &urls).with_context(|| creation_failure(path))?.client())
 }
 
-/// Returns a client with a kubeconfig's credentials, for `server` or else for any reachable member in the kubeconfig.
-pub async fn with_failover(path: &Path, server: Option<&str>) -> Result<Client> {
-    let (config, others) = read(path).await?;
-    let urls = match server {
-        Some(server) => vec![server.to_owned()],
-        None => [vec![config.cluster_url.to_string()], others].concat(),
-    };
-    let endpoints = Endpoints::new(config, &urls);
-    Ok(endpoints
-        .with_context(|| format!("failed to create a client from {}", path.display()))?
-        .client())
+/// Returns a component's client for any reachable member in a kubeconfig.
+pub async fn with_failover(path: &Path) -> Result<Client> {
+    let (config, members) = read(path).await?;
+    Ok(Endpoints::new(config, &members).with_context(|| creation_failure(path))?.client())
+}
+
+fn creation_failure(kubeconfig: &Path) -> String {
+    format!("failed to create a client from {}", kubeconfig.display())
 }
 
 /// A client that reloads its kubeconfig, which the member rewrites before the certificates expire.
@@ -73,13 +72,15 @@ impl ReloadingClient {
     }
 }
 
-/// Returns the configuration of a kubeconfig's current context and the additional members that it lists.
+/// Returns the configuration of a kubeconfig's current context, and the URLs of its server and the other members.
 async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
     let kubeconfig = Kubeconfig::read_from(path)
         .with_context(|| format!("failed to read {}", path.display()))?;
     let others = other_members(&kubeconfig)?;
     let config = rkube_client::load(kubeconfig).await;
-    Ok((config.with_context(|| format!("failed to load {}", path.display()))?, others))
+    let config = config.with_context(|| format!("failed to load {}", path.display()))?;
+    let members = [vec![config.cluster_url.to_string()], others].concat();
+    Ok((config, members))
 }
 
 /// Returns the additional members listed in the current context's cluster.

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
 use rkube_api::extensions::fence::{self, Fence};
 use rkube_api::release::{self, Release};
-use rkube_client::{Endpoints, Protocol, Route, chain, members};
+use rkube_client::{COMMAND_PING_TIMEOUT, Endpoints, Protocol, Route, chain, members};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
@@ -29,8 +29,6 @@ pub use rkube_api::uri::escape;
 
 /// The connect timeout when there are other servers to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A build or an upload cannot continue on another connection, so it must outlast a busy server or a congested link.
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `Accept` header for plain JSON.
 pub const JSON: &str = "application/json";
@@ -141,7 +139,7 @@ impl Http {
                 rkube_client::connect(config, route, protocol)
             }
         };
-        let http2 = Protocol::Http2 { ping_timeout: PING_TIMEOUT };
+        let http2 = Protocol::Http2 { ping_timeout: COMMAND_PING_TIMEOUT };
         let servers = Endpoints::with_factory(&urls, client_by(http2)).map_err(|e| {
             Error::msg(format!("failed to create a client for {server}: {}", chain(&e)))
         })?;

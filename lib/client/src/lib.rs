@@ -47,7 +47,9 @@ pub const MEMBERS_EXTENSION: &str = "rkube.dev/members";
 /// The client fails over after this many consecutive 503 responses, which indicate a member without a leader.
 const MAX_REJECTIONS: u32 = 2;
 /// A component must reach another member before its leases expire, and it repeats the requests that have failed.
-const PING_TIMEOUT: Duration = Duration::from_secs(3);
+const COMPONENT_PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// A command's build or upload cannot continue on another connection, so it must outlast a busy server or a congested link.
+pub const COMMAND_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the additional servers listed in a kubeconfig's cluster entry.
 pub fn members(cluster: &Value) -> Vec<String> {
@@ -109,12 +111,21 @@ impl Endpoints {
     /// # Errors
     /// If keys or certificates cannot be read, or `urls` is empty.
     pub fn new(config: kube::Config, urls: &[String]) -> Result<Self, kube::Error> {
-        Self::with_factory(urls, move |url| member_client(&config, url))
+        Self::with_factory(urls, move |url| member_client(&config, url, COMPONENT_PING_TIMEOUT))
     }
 
-    /// Uses new credentials for future requests. Requests in flight are not affected.
+    /// Like [`Self::new`], with [`COMMAND_PING_TIMEOUT`].
+    ///
+    /// # Errors
+    /// If keys or certificates cannot be read, or `urls` is empty.
+    pub fn for_command(config: kube::Config, urls: &[String]) -> Result<Self, kube::Error> {
+        Self::with_factory(urls, move |url| member_client(&config, url, COMMAND_PING_TIMEOUT))
+    }
+
+    /// Gives a component new credentials for future requests. Requests in flight are not affected.
     pub fn reconnect(&self, config: kube::Config) {
-        *self.shared.factory.lock() = Box::new(move |url| member_client(&config, url));
+        *self.shared.factory.lock() =
+            Box::new(move |url| member_client(&config, url, COMPONENT_PING_TIMEOUT));
         self.shared
             .state
             .lock()
@@ -381,14 +392,18 @@ fn message_of(error: &(dyn StdError + 'static)) -> String {
 }
 
 /// Creates a client for one member. Requests are addressed to [`SERVER_NAME`], but the connection goes to `url`.
-fn member_client(config: &kube::Config, url: &str) -> Result<kube::Client, kube::Error> {
+fn member_client(
+    config: &kube::Config,
+    url: &str,
+    ping_timeout: Duration,
+) -> Result<kube::Client, kube::Error> {
     let to: Uri = url.parse().map_err(|e| kube::Error::Service(format!("{url}: {e}").into()))?;
     let mut config = config.clone();
     config.cluster_url = Uri::from_static("https://kubernetes");
     config.connect_timeout = Some(connect::CONNECT_TIMEOUT);
     // Failover replaces kube's retries.
     config.default_retry = false;
-    connect::connect_to(to, config, Route::Internal, Protocol::Http2 { ping_timeout: PING_TIMEOUT })
+    connect::connect_to(to, config, Route::Internal, Protocol::Http2 { ping_timeout })
 }
 
 #[cfg(test)]
