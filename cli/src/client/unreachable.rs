@@ -36,7 +36,7 @@ impl Http {
             }
             Some(Cause::PingTimeout) => {
                 format!(
-                    "http2: client connection lost\n{tried} received the request and may have executed it"
+                    "http2: client connection lost\nTried {tried}. The request was sent, and may have been executed."
                 )
             }
             Some(Cause::TimedOut) => format!(
