@@ -30,12 +30,15 @@ wire() {
     done
 }
 
+# Under emulation, programs start about four times as fast without random addresses, and TLS gains as much from the
+# instructions for AES.
 power_on() {
     local ip
     ip=$(address "$1")
-    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -m "${memory_mib:-1536}" -display none -nodefaults -daemonize \
+    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -cpu qemu64,+aes,+pclmulqdq,+ssse3,+sse4.1 \
+        -m "${memory_mib:-1536}" -display none -nodefaults -daemonize \
         -pidfile "$work/$1.pid" -serial "file:$work/$1.console" -kernel "$image/kernel" -initrd "$image/initrd" \
-        -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname=$1 ip=$ip::192.168.77.1:255.255.255.0::eth0:off" \
+        -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off norandmaps net.ifnames=0 systemd.hostname=$1 ip=$ip::192.168.77.1:255.255.255.0::eth0:off" \
         -drive "file=$work/$1.disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
         -nic "tap,ifname=cable-$1,script=no,downscript=no,model=virtio-net-pci,mac=52:54:00:00:00:${ip##*.}"
 }

@@ -77,3 +77,5 @@ power_on "$primary"
 within 600 is_healthy
 on a 'rkubectl compose -p bank down --volumes && rkubectl delete storageclass fast'
 for machine in a b c; do within 200 on $machine '! losetup --list | grep image'; done
+# Later backups would contain it.
+within 120 on a rkube image remove database:1

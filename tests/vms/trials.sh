@@ -26,14 +26,19 @@ log "the leader loses power under requests"
 on a "rkubectl create ingress web --default-backend=web:8000 && rkubectl scale deploy/web --replicas=3"
 leader=$(on a rkube member list | awk '$3 == "leader" { print $2 }')
 survivor=$(tr abc bca <<<"$leader")
-pods_on() { on "$survivor" "rkubectl get pods -l app=web --field-selector 'spec.nodeName$1' --request-timeout=10s"; }
+# An emulated machine needs seconds of CPU for ssh and rkubectl, which the requests would lack. So rkubectl runs here.
+on a cat admin.yaml >"$work/admin.yaml"
+pods_on() {
+    no_proxy='*' "$static/rkubectl" --kubeconfig "$work/admin.yaml" --server "https://$(address "$survivor"):6443" \
+        get pods -l app=web --field-selector "spec.nodeName$1" --request-timeout=10s
+}
 has_replica() { pods_on "=$leader" | grep ' 1/1 *Running'; }
 is_replaced() { [ "$(pods_on "!=$leader" | grep -c ' 1/1 *Running')" = 3 ]; }
 within 120 has_replica
 within 60 curl -sf --noproxy '*' "http://$(address "$survivor")/"
 # requests PORT TIMEOUT: prints the start time of each request that fails.
 requests() {
-    while sleep 0.2; do
+    while sleep 0.5; do
         { start=$EPOCHREALTIME; curl -sf --noproxy '*' -m "$2" -o /dev/null "http://$(address "$survivor"):$1/" || echo "$start"; } &
     done
 }
@@ -43,7 +48,7 @@ requests 80 10 >"$work/ingress" &
 clients+=" $!"
 failure=$EPOCHREALTIME
 power_off "$leader"
-within 120 is_replaced
+within 300 is_replaced
 replaced=$EPOCHREALTIME
 kill $clients
 awk -v failure="$failure" -v replaced="$replaced" '
