@@ -31,11 +31,11 @@ wire() {
 }
 
 # Under emulation, programs start about four times as fast without random addresses, and TLS gains as much from the
-# instructions for AES.
+# instructions for AES. mkfs.btrfs assumes that a processor with PCLMULQDQ has SSE 4.2.
 power_on() {
     local ip
     ip=$(address "$1")
-    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -cpu qemu64,+aes,+pclmulqdq,+ssse3,+sse4.1 \
+    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -cpu qemu64,+aes,+pclmulqdq,+ssse3,+sse4.1,+sse4.2 \
         -m "${memory_mib:-1536}" -display none -nodefaults -daemonize \
         -pidfile "$work/$1.pid" -serial "file:$work/$1.console" -kernel "$image/kernel" -initrd "$image/initrd" \
         -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off norandmaps net.ifnames=0 systemd.hostname=$1 ip=$ip::192.168.77.1:255.255.255.0::eth0:off" \
