@@ -8,6 +8,16 @@ skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/database_1" dock
 run_on_laptop tutorial '/laptop. rkubectl cluster create/,/accept-terms/'
 rkubectl notify add phone http://$laptop:8090/alerts --format ntfy --errors-only
 
+# Under requests, an emulated machine needs ten minutes to pull this image, which is longer than a reboot waits.
+log "all machines pull the image of the database"
+rkubectl create -f - <<'END'
+{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: pull}, spec: {selector: {matchLabels: {app: pull}}, template: {
+ metadata: {labels: {app: pull}},
+ spec: {terminationGracePeriodSeconds: 1, containers: [{name: pull, image: database, command: [sleep, infinity]}]}}}}
+END
+rkubectl rollout status daemonset/pull --timeout=10m
+rkubectl delete daemonset/pull --cascade=foreground
+
 log "a replicated site, and PostgreSQL on a volume with a standby copy"
 cat >compose.yaml <<'END'
 name: shop
@@ -75,8 +85,7 @@ log "only $survivor remains, which has the standby copy"
 for machine in $(echo a b c | tr -d "$survivor"); do power_off "$machine"; done
 addresses=$(address "$survivor")
 within 300 eval 'rkubectl why -A | grep "rkubectl cluster recover"'
-# The command reports the database as not ready while an emulated machine pulls its image.
-within 900 rkubectl cluster recover "$survivor" --yes
+rkubectl cluster recover "$survivor" --yes
 [ "$(rkubectl get nodes -o name)" = "node/$survivor" ]
 within 120 visit
 within 120 has_all_commits
