@@ -15,8 +15,15 @@ use tokio_util::task::AbortOnDropHandle;
 /// The capacity of the update channel. A watch blocks when it is full.
 const CHANNEL_CAPACITY: usize = 16;
 
-/// A Secret's name and current content.
-type Update = (Name, Option<Secret>);
+/// A Secret's name, and what the API server has answered.
+type Update = (Name, Answer);
+
+enum Answer {
+    /// `None` if the Secret does not exist.
+    Content(Option<Box<Secret>>),
+    /// The node may not read the Secret, or cannot decode it.
+    Unreadable,
+}
 
 /// The Secrets that are watched.
 pub struct Secrets {
@@ -30,6 +37,7 @@ pub struct Secrets {
 }
 
 struct Watched {
+    is_answered: bool,
     is_read: bool,
     /// Whether the Secret must contain a certificate.
     is_for_tls: bool,
@@ -70,20 +78,31 @@ impl Secrets {
             let secret = name.clone();
             let watch = move || watch(client.clone(), secret.clone(), update_tx.clone());
             let _task = self.tasks.spawn("ingress-certificate", watch);
-            let watched =
-                Watched { is_read: false, is_for_tls, certificate: None, content: None, _task };
+            let watched = Watched {
+                is_answered: false,
+                is_read: false,
+                is_for_tls,
+                certificate: None,
+                content: None,
+                _task,
+            };
             self.watched.insert(name.clone(), watched);
         }
     }
 
-    /// Waits until a Secret is first read or changes.
+    /// Waits for the next answer about a Secret.
     pub async fn next(&mut self) {
-        let Some((name, secret)) = self.updates.recv().await else { return };
+        let Some((name, answer)) = self.updates.recv().await else { return };
         let Some(watched) = self.watched.get_mut(&name) else { return };
+        watched.is_answered = true;
+        let Answer::Content(secret) = answer else { return };
         watched.is_read = true;
         self.changes += 1;
-        let secret =
-            secret.map(|Secret { data, type_, .. }| Secret { data, type_, ..Secret::default() });
+        let secret = secret.map(|secret| Secret {
+            data: secret.data,
+            type_: secret.type_,
+            ..Secret::default()
+        });
         watched.content = secret.map(Arc::new);
         match watched.content.as_deref().map(certificate_of) {
             None => watched.certificate = None,
@@ -100,6 +119,11 @@ impl Secrets {
                 );
             }
         }
+    }
+
+    /// Whether every Secret has been read once, or has turned out to be unreadable.
+    pub fn are_answered(&self) -> bool {
+        self.watched.values().all(|watched| watched.is_answered)
     }
 
     /// Whether every Secret has been read once.
@@ -132,15 +156,72 @@ async fn watch(client: Client, (namespace, name): Name, sender: mpsc::Sender<Upd
     let api = Api::<Secret>::namespaced(client, &namespace);
     let mut secrets = ListWatch::new(api).fields(&format!("metadata.name={name}"));
     loop {
-        let secret = match secrets.next().await.applied() {
-            Ok(secrets) => secrets.into_iter().next(),
+        let answer = match secrets.next().await.applied() {
+            Ok(secrets) => Answer::Content(secrets.into_iter().next().map(Box::new)),
             Err(error) => {
                 tracing::warn!(%error, namespace, name, "failed to watch a Secret of an Ingress or a Gateway");
-                continue;
+                if !may_be_permanent(&error) {
+                    continue;
+                }
+                Answer::Unreadable
             }
         };
-        if sender.send(((namespace.clone(), name.clone()), secret)).await.is_err() {
+        if sender.send(((namespace.clone(), name.clone()), answer)).await.is_err() {
             return std::future::pending().await;
         }
+    }
+}
+
+fn may_be_permanent(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => matches!(status.code, 400 | 403 | 404 | 422),
+        kube::Error::SerdeError(_) => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::client::Body;
+    use serde_json::json;
+
+    /// An API that responds with these codes in turn, and then with an empty list.
+    fn api(codes: &'static [u16]) -> Client {
+        let mut codes = codes.iter().copied();
+        let respond = move |_: http::Request<Body>| {
+            let code = codes.next().unwrap_or(200);
+            let body = match code {
+                200 => json!({"metadata": {"resourceVersion": "1"}, "items": []}),
+                _ => json!({"kind": "Status", "status": "Failure", "code": code}),
+            };
+            let body = Body::from(body.to_string().into_bytes());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        };
+        Client::new(tower::service_fn(respond), "default")
+    }
+
+    async fn after_first_answer(codes: &'static [u16]) -> Secrets {
+        let mut table = Table::default();
+        table.certificates.insert("shop.example".into(), ("shop".into(), "tls".into()));
+        let mut secrets = Secrets::new(api(codes), Tasks::default());
+        secrets.follow(&table);
+        assert!(!secrets.are_answered());
+        secrets.next().await;
+        assert!(secrets.are_answered());
+        secrets
+    }
+
+    #[tokio::test]
+    async fn failure_of_the_server_is_no_answer() {
+        assert!(after_first_answer(&[503, 504]).await.are_read());
+    }
+
+    #[tokio::test]
+    async fn forbidden_secret_is_answered_and_read_later() {
+        let mut secrets = after_first_answer(&[403]).await;
+        assert!(!secrets.are_read());
+        secrets.next().await;
+        assert!(secrets.are_read());
     }
 }

@@ -44,8 +44,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// How long the proxy's start waits for certificates, so that a restarted node does not serve the wrong ones.
-const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the proxy's start waits for objects that may be permanently unreadable, and must not take all sites down.
+const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before binding a port again that another process is using.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The delay before a proxy that has exited is restarted. New connections wait meanwhile.
@@ -173,7 +173,7 @@ async fn serve(
         });
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
     let begun = Instant::now();
-    let mut retry_delay = CERTIFICATE_TIMEOUT;
+    let mut retry_delay = RETRY_DELAY;
     let mut checks = tokio::time::interval(failures::CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !wanted.is_empty() {
@@ -203,8 +203,10 @@ async fn serve(
             && wanted.are_listed
             && wanted.gateways.is_some()
             && wanted.acme_hosts.is_some();
+        // A client tries another node if the port is closed, but not if it gets the wrong certificate.
         let waits = !known.services.read().are_complete()
-            || !is_read && begun.elapsed() < CERTIFICATE_TIMEOUT;
+            || !secrets.are_answered()
+            || !is_read && begun.elapsed() < UNREADABLE_TIMEOUT;
         if waits && !runner.is_open() {
             continue;
         }
